@@ -56,7 +56,7 @@ def _unchanged(jwt: Jwt) -> Jwt:
     return jwt
 
 
-class _Push(Struct, frozen=True):
+class _PushArguments(Struct, frozen=True):
     """The arguments of ``AccountEdit.push``."""
 
     jwt: Jwt
@@ -67,37 +67,40 @@ class _Push(Struct, frozen=True):
 
     def __repr__(self) -> str:
         """Return a representation without secrets."""
-        return "_Push()"
+        return "_PushArguments()"
 
 
 @asynccontextmanager
 async def editing(
     system: JetStream, account: str, trusted: Collection[str] = (), ended: EndedEdits | None = None
 ) -> AsyncIterator[AccountEdit]:
-    """Begin the change of an account. Read its JWT only inside this block. Raises ``RequestFailed``.
+    """Watch for other programs' updates of an account, and yield an edit that reads and pushes its JWT.
 
-    ``trusted`` are the keys that may sign it, for a caller that does not use ``AccountEdit.read``. After a push, the
-    block waits briefly for late updates, unless ``ended`` takes that over.
+    Read the JWT only inside this block, so that no update is missed. ``trusted`` are the keys that may sign it, for a
+    caller that does not use ``AccountEdit.read``. After a push, the end of the block waits briefly for late updates.
+    With ``ended``, that wait and the subscriptions continue in the background. Raises ``RequestFailed``.
     """
-    async with AsyncExitStack() as stack:
-        watch = await stack.enter_async_context(watching_updates(system, account))
+    async with AsyncExitStack() as subscriptions:
+        watch = await subscriptions.enter_async_context(watching_updates(system, account))
         if ended is not None:
+            # the new watch takes over from an earlier edit of this account that still waits
             await ended.stop(account)
         edit = AccountEdit(system, watch, trusted)
         try:
             yield edit
         finally:
             if ended is None:
-                await uninterrupted(edit.await_late_updates(asyncio.Event()))
+                never_replaced = asyncio.Event()
+                await uninterrupted(edit.await_late_updates(never_replaced))
             else:
-                ended.add(account, edit, stack.pop_all())
+                ended.add(account, edit, subscriptions.pop_all())
 
 
 class EndedEdits:
     """The edits that wait for late updates in the background. Call ``finish`` before their connection is closed."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        self._waits_by_account: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
 
     def add(self, account: str, edit: AccountEdit, subscriptions: AsyncExitStack) -> None:
         """Let an edit wait, and then end its subscriptions."""
@@ -107,18 +110,18 @@ class EndedEdits:
                 await edit.await_late_updates(is_replaced)
 
         is_replaced = asyncio.Event()
-        self._waiting[account] = asyncio.create_task(wait()), is_replaced
+        self._waits_by_account[account] = asyncio.create_task(wait()), is_replaced
 
     async def stop(self, account: str) -> None:
         """End the wait for an account, whose next edit already listens."""
-        if account in self._waiting:
-            task, is_replaced = self._waiting[account]
+        if account in self._waits_by_account:
+            task, is_replaced = self._waits_by_account[account]
             is_replaced.set()
             await asyncio.wait([task])
 
     async def finish(self) -> None:
         """Wait until all edits have ended."""
-        if tasks := [task for task, _ in self._waiting.values()]:
+        if tasks := [task for task, _ in self._waits_by_account.values()]:
             await uninterrupted(asyncio.wait(tasks))
 
 
@@ -131,13 +134,13 @@ class AccountEdit:
         self._trusted = trusted
         self._base: Jwt | None = None
         """the JWT from before all updates that the watch has"""
-        self._crossed: list[Jwt] = []
+        self._concurrent_updates: list[Jwt] = []
         """the updates that arrived during a push, which may have overwritten them"""
-        self._is_in_doubt = False
-        self._pushed: _Push | None = None
+        self._may_have_lost_update = False
+        self._last_push: _PushArguments | None = None
 
     async def read(self) -> Copies:
-        """Return the copies of the resolvers, if possible from a moment without an update."""
+        """Return the account's JWT as each resolver has it. If updates arrive meanwhile, read again, a few times."""
         watch = self._watch
         copies = await self._read_once()
         for _ in range(_MAX_READS):
@@ -156,18 +159,22 @@ class AccountEdit:
         seeds: Mapping[str, str] | None = None,
         send: Send | None = None,
     ) -> None:
-        """Push a JWT, and carry over the foreign updates. Raises ``JwtChangeError`` and ``RepairFailed``.
+        """Push a JWT to ``servers`` resolvers, without losing what other programs have pushed since the read.
 
-        By default such an update takes the place of ``jwt``. ``seeds`` are the operator's, by public key. ``send``
-        replaces the first push. If an update may be lost, the command ends with an error that names the account.
+        If there is such an update, ``change`` is applied to it, and the result is pushed in place of ``jwt``. By
+        default the update itself is. ``seeds`` are the operator's, by public key, to sign a merge of several
+        updates. ``send`` replaces the request that pushes ``jwt``.
+
+        Raises ``JwtChangeError`` and ``RepairFailed``. If an update may be lost, the command also ends with an error
+        that names the account.
         """
-        wanted = _Push(jwt, servers, change, seeds or {}, send)
-        await uninterrupted(self._push_or_report(wanted))
-        self._pushed = wanted
+        arguments = _PushArguments(jwt, servers, change, seeds or {}, send)
+        await uninterrupted(self._push_or_report(arguments))
+        self._last_push = arguments
 
     async def await_late_updates(self, is_replaced: asyncio.Event) -> None:
         """After a push, carry over an update that arrives a moment later. ``is_replaced`` ends the wait early."""
-        if self._pushed is None:
+        if self._last_push is None:
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(_LATE_SECONDS):
@@ -176,125 +183,155 @@ class AccountEdit:
         if self._watch.has_news:
             # a failure that matters is reported at the end of the command
             with suppress(JwtChangeError, RepairFailed):
-                await self._push_or_report(self._pushed)
+                await self._push_or_report(self._last_push)
 
     async def _read_once(self) -> Copies:
         """Read the copies, and forget the earlier updates that every resolver has stored or replaced."""
         updates = self._watch.updates
-        earlier = len(updates)
+        count_before_read = len(updates)
         copies = await read_copies(self._system, self._watch.account)
         await self._watch.catch_up()
-        if len(set(copies.held)) == 1:
-            del updates[:earlier]
+        do_resolvers_agree = len(set(copies.held)) == 1
+        if do_resolvers_agree:
+            del updates[:count_before_read]
         return copies
 
-    async def _push_or_report(self, wanted: _Push) -> None:
+    async def _push_or_report(self, arguments: _PushArguments) -> None:
+        """Push the JWT. If another program's update may be lost, schedule a message for the end of the command.
+
+        That is an error if the push fails in such a state, and a warning if the watch has not even seen the doctor's
+        push.
+        """
         watch = self._watch
         try:
             await watch.catch_up()
-            await self._push_until_uncrossed(wanted)
+            await self._push_in_rounds(arguments)
         except (JwtChangeError, RepairFailed) as error:
-            if self._is_in_doubt:
-                name = f"{wanted.jwt.name} ({watch.account})" if wanted.jwt.name else watch.account
+            if self._may_have_lost_update:
+                name = f"{arguments.jwt.name} ({watch.account})" if arguments.jwt.name else watch.account
                 defer_error(
                     f"the doctor may have overwritten an update of account {name}, and could not carry it over: "
                     f"{error}. Repeat the last change of this account, such as a revocation"
                 )
             raise
-        if watch.own and not watch.has_echo:
+        has_sent_request = bool(watch.own)
+        if has_sent_request and not watch.has_echo:
             defer_warning(
                 "the doctor could not watch for other updates while it pushed account JWTs, and may have overwritten "
                 "one. Allow its system user to subscribe to $SYS.>"
             )
 
-    async def _push_until_uncrossed(self, wanted: _Push) -> None:
-        """Push in rounds, each from the latest foreign update, until no further one arrives during a round."""
+    async def _push_in_rounds(self, arguments: _PushArguments) -> None:
+        """Push until a round passes in which no other program updates the account.
+
+        A resolver keeps whatever arrives last, so a push can overwrite a concurrent update. Each round therefore
+        applies the doctor's change to the latest foreign update. After ``_MAX_CHANGES`` rounds, the doctor gives up its
+        change and only restores that update. Raises ``JwtChangeError`` then, or the failure of the last push.
+        """
         watch = self._watch
-        servers = wanted.servers
-        held = await self._held(servers) if watch.has_news else set()
-        if held & watch.own:
-            self._crossed = list(watch.updates)
-            self._is_in_doubt = True
+        servers = arguments.servers
+        stored_jwts = await self._look_up_stored(servers) if watch.has_news else set()
+        is_earlier_push_stored = bool(stored_jwts & watch.own)
+        if is_earlier_push_stored:
+            # the updates have arrived late, and that push may have overwritten them
+            self._concurrent_updates = list(watch.updates)
+            self._may_have_lost_update = True
         has_lingered = False
-        for number in range(_MAX_ROUNDS):
+        for round_number in range(_MAX_ROUNDS):
             watch.has_news = False
-            await self._repeat_deletion(held, servers)
-            gives_up = number >= _MAX_CHANGES
-            jwt = self._next_jwt(wanted, with_change=not gives_up)
+            await self._repeat_deletion(stored_jwts, servers)
+            has_given_up_change = round_number >= _MAX_CHANGES
+            jwt = self._next_jwt(arguments, with_change=not has_given_up_change)
             failure = None
-            if not self._is_in_force(jwt, held):
-                seen = len(watch.updates)
-                failure = await self._send(jwt, servers, wanted.send if jwt is wanted.jwt else None)
-                held = await self._held(servers)
-                self._crossed += watch.updates[seen:]
-                if self._crossed and not (watch.has_news or has_lingered):
+            if not self._is_in_force(jwt, stored_jwts):
+                count_before_push = len(watch.updates)
+                custom_send = arguments.send if jwt is arguments.jwt else None
+                failure = await self._send(jwt, servers, custom_send)
+                stored_jwts = await self._look_up_stored(servers)
+                self._concurrent_updates += watch.updates[count_before_push:]
+                if self._concurrent_updates and not watch.has_news and not has_lingered:
+                    # the other program may have read the doctor's outdated JWT, and be about to push its next one
                     has_lingered = True
                     await asyncio.sleep(_LINGER_SECONDS)
-                    held = await self._held(servers)
+                    stored_jwts = await self._look_up_stored(servers)
             if watch.has_news:
-                continue
+                continue  # an update or a deletion has arrived during this round
             # a server that has not confirmed the last push can still have an earlier one
-            self._is_in_doubt = failure is not None and bool(self._crossed)
+            self._may_have_lost_update = failure is not None and bool(self._concurrent_updates)
             if failure is not None:
                 raise failure
-            if not gives_up:
-                return
-            break
+            if has_given_up_change:
+                break
+            return
         raise JwtChangeError("another program changes it all the time")
 
     async def _send(self, jwt: Jwt, servers: int, send: Send | None) -> Exception | None:
         """Push once. A failure is returned, because a server that has accepted the JWT can have lost an update."""
         self._watch.own.add(jwt.text.encode())
-        self._is_in_doubt = True
+        self._may_have_lost_update = True
         try:
             await (send() if send else push(self._system, jwt, servers))
         except (JwtChangeError, RepairFailed) as error:
             return error
         return None
 
-    async def _held(self, servers: int) -> set[bytes]:
+    async def _look_up_stored(self, servers: int) -> set[bytes]:
         """Return the resolvers' JWTs. An update that a server has forwarded arrives before its response."""
-        held = await look_up(self._system, self._watch.account, servers)
+        responses = await look_up(self._system, self._watch.account, servers)
         await self._watch.catch_up()
-        return {text.strip() for text in held}
+        return {text.strip() for text in responses}
 
-    async def _repeat_deletion(self, held: set[bytes], servers: int) -> None:
-        """Delete the account again if the doctor's push has revived it. Raises ``JwtChangeError`` if it is deleted."""
+    async def _repeat_deletion(self, stored_jwts: set[bytes], servers: int) -> None:
+        """Handle another program's request to delete the account, if the watch has seen one.
+
+        If a resolver stores a JWT of the doctor, that push may have revived the account, so the request is sent again.
+        Raises ``JwtChangeError`` if the account is deleted in the end. Returns if the servers have refused the
+        deletion.
+        """
         watch = self._watch
         request = watch.deletion
         if not request:
             return
         watch.deletion = b""
-        if held & watch.own:
+        may_have_revived = bool(stored_jwts & watch.own)
+        if may_have_revived:
             watch.own.add(request)
             confirmed, refusals = await self._system.change_all(DELETE, request, servers)
             if refusals and not confirmed:
                 return  # they have refused the original too
             if confirmed < servers:
                 raise JwtChangeError(f"only {confirmed} of {servers} servers have deleted it again")
-        elif any(held):
-            return
-        self._is_in_doubt = False
+        elif any(stored_jwts):
+            return  # the account still exists, without any help from the doctor
+        self._may_have_lost_update = False
         raise JwtChangeError("the account was deleted meanwhile")
 
-    def _next_jwt(self, wanted: _Push, *, with_change: bool) -> Jwt:
-        """Return the JWT that the account would have without the doctor's pushes, and then with its change."""
-        if not self._watch.updates:
-            return wanted.jwt
-        if any(update.issuer not in self._trusted for update in self._watch.updates):
+    def _next_jwt(self, arguments: _PushArguments, *, with_change: bool) -> Jwt:
+        """Return the JWT to push next: the caller's, unless other programs have updated the account.
+
+        Then it is the newest foreign update, merged with the updates that a push may have overwritten. ``with_change``
+        applies the doctor's change to that. Raises ``JwtChangeError`` if an update has an untrusted signer.
+        """
+        updates = self._watch.updates
+        if not updates:
+            return arguments.jwt
+        if any(update.issuer not in self._trusted for update in updates):
             raise JwtChangeError("an update is signed by a key that the servers do not trust")
-        # updates through different servers can arrive in any order
-        jwt = max(reversed(self._watch.updates), key=issued_at)
-        claims = merged_claims(self._base, sorted(self._crossed, key=issued_at), jwt)
+        # updates through different servers can arrive in any order; of equal times, the last to arrive wins
+        jwt = max(reversed(updates), key=issued_at)
+        claims = merged_claims(self._base, sorted(self._concurrent_updates, key=issued_at), jwt)
         if claims != claims_of(jwt):
-            jwt = reissued(jwt, claims, operator_seed(jwt, wanted.seeds, self._trusted))
-        return wanted.change(jwt) if with_change else jwt
+            jwt = reissued(jwt, claims, operator_seed(jwt, arguments.seeds, self._trusted))
+        return arguments.change(jwt) if with_change else jwt
 
-    def _is_in_force(self, jwt: Jwt, held: set[bytes]) -> bool:
-        """Tell whether a JWT is a foreign update that needs no push.
+    def _is_in_force(self, jwt: Jwt, stored_jwts: set[bytes]) -> bool:
+        """Tell whether a JWT needs no push, because it is a foreign update that every resolver has or will get.
 
-        A resolver that is one update behind will get it. One that has a push of the doctor may have got it already.
+        A resolver that still stores an earlier foreign update will get this one. One that stores a push of the doctor
+        may have got this one already, and lost it.
         """
         text = jwt.text.encode()
-        foreign = {update.text.encode() for update in self._watch.updates}
-        return text in foreign and bool(held) and held - {text} <= foreign - self._watch.own
+        foreign_updates = {update.text.encode() for update in self._watch.updates}
+        never_pushed_by_doctor = foreign_updates - self._watch.own
+        other_stored_jwts = stored_jwts - {text}
+        return text in foreign_updates and bool(stored_jwts) and other_stored_jwts <= never_pushed_by_doctor

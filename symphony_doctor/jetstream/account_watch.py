@@ -32,7 +32,10 @@ class UpdateWatch:
         self._system = system
 
     async def receive(self, message: Msg) -> None:
-        """Note a request, if it concerns the account."""
+        """Record another program's request to update or delete the account, and set ``has_news``.
+
+        A request of the doctor only proves that the watch works. A valid update cancels an earlier deletion.
+        """
         text = message.data.strip()
         if text in self.own:
             self.has_echo = True
@@ -43,7 +46,7 @@ class UpdateWatch:
             self.deletion = text
             self.has_news = True
             return
-        # the servers refuse these too
+        # an invalid JWT is ignored, because the servers refuse it too
         with suppress(JwtError):
             jwt = decode(text, kind="account")
             if jwt.signature_valid:

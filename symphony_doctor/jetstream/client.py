@@ -43,10 +43,10 @@ _FIRST_WAIT: Final = PATIENCE / 3
 """Seconds for the first response to a read, however long the timeout is. Later attempts wait longer."""
 
 STREAM_NAMES: Final = "$JS.API.STREAM.NAMES"
-_FROM_LEADERS: Final = ("$JS.API.STREAM.INFO.", "$JS.API.CONSUMER.INFO.")
+_ANSWERED_BY_LEADER: Final = ("$JS.API.STREAM.INFO.", "$JS.API.CONSUMER.INFO.")
 
 
-class _Stored(Struct):
+class _StoredMessageResponse(Struct):
     message: Message
 
 
@@ -91,9 +91,10 @@ async def until(condition: Callable[[], Awaitable[T]], seconds: float, every: fl
     return None
 
 
-def _attempts(patience: float, wait: float) -> poll:
-    # one lost request must not take all the time
-    return poll(patience and max(patience, wait + 1), every=min(0.25, wait / 4))
+def _attempts(patience: float, response_seconds: float) -> poll:
+    """Return the attempts of a request: only one if ``patience`` is 0, else enough to outlast one lost response."""
+    seconds = max(patience, response_seconds + 1) if patience else 0
+    return poll(seconds, every=min(0.25, response_seconds / 4))
 
 
 class JetStream(Connection, frozen=True):
@@ -110,18 +111,25 @@ class JetStream(Connection, frozen=True):
         return replace(self, first_wait=0.2)
 
     async def read(self, subject: str, kind: type[T], body: object = None, *, patience: float = PATIENCE) -> T:
-        """Send a request that changes nothing, until it succeeds or ``patience`` seconds have passed."""
-        first = min(self.seconds, self.first_wait if patience and subject.startswith(_FROM_LEADERS) else _FIRST_WAIT)
-        attempts = _attempts(patience, first)
+        """Send a request that changes nothing, and return its response as ``kind``. Raises ``RequestFailed``.
 
-        async def once() -> T:
-            wait = min(first * attempts.count**2, self.seconds)
-            response = decode(await self.request(subject, encode(body), seconds=wait), kind, subject)
+        Temporary errors and lost responses are retried for ``patience`` seconds. A stream or a consumer without a
+        leader counts as such an error. The first attempt has a short timeout, and each further one a longer one.
+        """
+        may_await_election = bool(patience) and subject.startswith(_ANSWERED_BY_LEADER)
+        preferred_timeout = self.first_wait if may_await_election else _FIRST_WAIT
+        first_timeout = min(self.seconds, preferred_timeout)
+        attempts = _attempts(patience, first_timeout)
+
+        async def read_once() -> T:
+            timeout = min(first_timeout * attempts.count**2, self.seconds)
+            raw_response = await self.request(subject, encode(body), seconds=timeout)
+            response = decode(raw_response, kind, subject)
             if isinstance(response, Replicated) and not response.is_led:
                 raise RequestFailed("it has no leader", Code.NO_LEADER, subject)
             return response
 
-        return await retry(once, attempts)
+        return await retry(read_once, attempts)
 
     async def change(
         self,
@@ -132,28 +140,35 @@ class JetStream(Connection, frozen=True):
         outcome: Callable[[], Awaitable[T | None]] | None = None,
         patience: float = PATIENCE,
     ) -> T:
-        """Send a change, and repeat it for ``patience`` seconds while servers refuse it with a temporary error.
+        """Send a change, and return its response as ``kind``. Retry temporary refusals for ``patience`` seconds.
 
-        Without a response the change is uncertain, unless ``outcome`` reads what became of it. That returns the result,
-        or ``None`` if the change did not happen and may be sent again.
+        If the response is lost, a server may have acted, so the change is not simply repeated. Without ``outcome``,
+        ``RequestUncertain`` is raised. Otherwise ``outcome`` reads the cluster's state: it returns the result if the
+        change has happened, and ``None`` if it has not and may be sent again.
         """
 
-        async def once() -> T:
+        async def send_once() -> T:
+            """Send the change. If the response is lost, return its outcome if that shows a success, and else raise."""
             try:
                 return await self._send(subject, kind, encode(body))
             except RequestUncertain as error:
                 try:
-                    if outcome and (result := await outcome()):
-                        return result
+                    result = await outcome() if outcome else None
                 except RequestFailed:
-                    error.code = None  # still unknown, so it is not repeated
+                    error.code = None  # the outcome is still unknown, and an error without a code is not retried
+                    result = None
+                if result:
+                    return result
                 raise error from None
 
-        codes = TEMPORARY if outcome else TEMPORARY - {Code.NO_RESPONSE}
-        return await retry(once, _attempts(patience, self.seconds), codes)
+        retried_codes = TEMPORARY if outcome else TEMPORARY - {Code.NO_RESPONSE}
+        return await retry(send_once, _attempts(patience, self.seconds), retried_codes)
 
     async def deliver(self, subject: str, kind: type[T], data: bytes, headers: bytes = b"") -> T:
-        """Send data to a stream or an upload, at most once. Its subscription may still be on its way to this server."""
+        """Send data to a stream or an upload, at most once, and return the response as ``kind``.
+
+        Only "no responders" is retried, because the receiver's subscription may still be on its way to this server.
+        """
         send = partial(self._send, subject, kind, data, headers)
         return await retry(send, poll(timing.LOST_QUORUM, every=0.1), {Code.NO_RESPONDERS})
 
@@ -162,19 +177,17 @@ class JetStream(Connection, frozen=True):
         return decode(await self.request(subject, data, headers), kind, subject)
 
     async def pages(self, subject: str, kind: type[Page[T]], patience: float = PATIENCE) -> tuple[list[T], list[str]]:
-        """Return all items of a list, and the names of those that did not respond."""
-        found = list[T]()
-        absent = list[str]()
+        """Read all pages of a list. Return its streams or consumers, and the names of those that did not respond."""
+        items = list[T]()
+        unanswered_names = list[str]()
         offset = 0
         while True:
             page = await self.read(subject, kind, {"offset": offset}, patience=patience)
-            items = page.streams or page.consumers or []
-            missing = {*(page.missing or ()), *(page.offline or ())}
-            found += items
-            absent += sorted(missing)
+            items += page.streams or page.consumers or []
+            unanswered_names += sorted({*(page.missing or ()), *(page.offline or ())})
             offset += page.limit
             if offset >= page.total or not page.limit:
-                return found, absent
+                return items, unanswered_names
 
     async def read_all(
         self, subject: str, body: object, enough: Callable[[list[bytes]], bool], seconds: float = WINDOW
@@ -206,29 +219,34 @@ class JetStream(Connection, frozen=True):
         enough: Callable[[dict[str, T | None]], bool] = lambda _: False,
         seconds: float = WINDOW,
     ) -> dict[str, T | None]:
-        """Query a monitoring endpoint of all servers. Return the data by server name; ``None`` for an error."""
-        found: dict[str, T | None] = {}
+        """Query a monitoring endpoint of all servers. Return the data by server name, with ``None`` for an error.
 
-        def add(responses: list[bytes]) -> bool:
-            for raw in responses[-1:]:
+        Responses are collected for ``seconds``, or until ``enough`` accepts those so far. An invalid one is ignored.
+        """
+        data_by_server: dict[str, T | None] = {}
+
+        def add_newest_response(responses: list[bytes]) -> bool:
+            if responses:
                 with suppress(msgspec.DecodeError):
-                    response = msgspec.json.decode(raw, type=Envelope[kind])  # type: ignore[valid-type]
-                    found[response.server.name] = response.data
-            return enough(found)
+                    envelope = msgspec.json.decode(responses[-1], type=Envelope[kind])  # type: ignore[valid-type]
+                    data_by_server[envelope.server.name] = envelope.data
+            return enough(data_by_server)
 
-        await self.read_all(subject, options, add, seconds)
-        return found
+        await self.read_all(subject, options, add_newest_response, seconds)
+        return data_by_server
 
     async def server(self, name: str, endpoint: str, kind: type[T], seconds: float = 2.0, **more: object) -> T | None:
         """Query a monitoring endpoint of one server; ``None`` if it does not respond."""
         subject = f"$SYS.REQ.SERVER.PING.{endpoint}"
         options = {"server_name": name, "exact_match": True, **more}
         # before 2.12, each server responds whose name contains this one
-        return (await self.servers(subject, kind, options, lambda found: name in found, seconds)).get(name)
+        data_by_server = await self.servers(subject, kind, options, lambda responses: name in responses, seconds)
+        return data_by_server.get(name)
 
     async def stream_names(self, patience: float = PATIENCE) -> list[str]:
         """Return the streams that the meta leader knows."""
-        return (await self.pages(STREAM_NAMES, Page[str], patience))[0]
+        names, _ = await self.pages(STREAM_NAMES, Page[str], patience)
+        return names
 
     async def stream(self, name: str, patience: float = PATIENCE) -> StreamInfo:
         """Return a stream when it has a leader."""
@@ -263,6 +281,8 @@ class JetStream(Connection, frozen=True):
         return await self._put_stream("UPDATE", config)
 
     async def _put_stream(self, verb: str, config: Config) -> StreamInfo:
+        """Send STREAM.CREATE or STREAM.UPDATE. After a lost response, repeat it unless it has taken effect."""
+
         async def outcome() -> StreamInfo | None:
             info = await self.find_stream(config["name"])
             return info if info and not settings_changed(config, info.config) else None
@@ -272,14 +292,22 @@ class JetStream(Connection, frozen=True):
     async def delete_stream(self, name: str, seen: StreamInfo | None = None) -> None:
         """Delete a stream, if it exists. A lost request is repeated only while the stream is as it was ``seen``."""
 
-        async def outcome() -> bool:
-            now = await self.find_stream(name)
-            if now and not (seen and (now.created, now.config, now.state) == (seen.created, seen.config, seen.state)):
+        async def is_deleted() -> bool:
+            """Tell whether the stream is gone. Raise if it exists, but may not be the one that was to be deleted."""
+            current = await self.find_stream(name)
+            if current is None:
+                return True
+            is_as_seen = seen is not None and (current.created, current.config, current.state) == (
+                seen.created,
+                seen.config,
+                seen.state,
+            )
+            if not is_as_seen:
                 raise RequestFailed("a client may have created it again, or written to it")
-            return now is None
+            return False
 
         with ignoring(Code.NO_STREAM):
-            await self.change(f"$JS.API.STREAM.DELETE.{name}", object, outcome=outcome)
+            await self.change(f"$JS.API.STREAM.DELETE.{name}", object, outcome=is_deleted)
 
     async def message(self, stream: str, which: int | str, *, next_of: str = "") -> Message | None:
         """Return a message by its sequence, or the last one of a subject; ``None`` if it does not exist.
@@ -290,17 +318,17 @@ class JetStream(Connection, frozen=True):
         if next_of:
             body["next_by_subj"] = next_of
         with ignoring(Code.NO_MESSAGE):
-            return (await self.read(f"$JS.API.STREAM.MSG.GET.{stream}", _Stored, body)).message
+            return (await self.read(f"$JS.API.STREAM.MSG.GET.{stream}", _StoredMessageResponse, body)).message
         return None
 
     async def consumers(self, stream: str) -> tuple[ConsumerInfo, ...]:
         """Return all consumers of a stream, without the internal ones that servers create for mirrors."""
-        absent: list[str] = []
+        unanswered_names: list[str] = []
         async for _ in poll(PATIENCE):
-            found, absent = await self.pages(f"$JS.API.CONSUMER.LIST.{stream}", Page[ConsumerInfo])
-            if not absent:
-                return tuple(consumer for consumer in found if not consumer.config.get("direct"))
-        raise RequestFailed(f"cannot list the consumers: no response for {', '.join(absent)}")
+            consumers, unanswered_names = await self.pages(f"$JS.API.CONSUMER.LIST.{stream}", Page[ConsumerInfo])
+            if not unanswered_names:
+                return tuple(consumer for consumer in consumers if not consumer.config.get("direct"))
+        raise RequestFailed(f"cannot list the consumers: no response for {', '.join(unanswered_names)}")
 
     async def find_consumer(self, stream: str, name: str, patience: float = PATIENCE) -> ConsumerInfo | None:
         """Return a consumer when it has a leader; ``None`` if it does not exist."""
@@ -336,16 +364,23 @@ class JetStream(Connection, frozen=True):
         with ignoring(Code.NO_CONSUMER):
             await self.change(f"$JS.API.CONSUMER.PAUSE.{stream}.{name}", object, {"pause_until": end}, outcome=outcome)
 
-    async def _put_consumer(self, stream: str, config: Config, **more: str) -> ConsumerInfo:
-        # the newer subject adds ``name`` to the configuration
+    async def _put_consumer(self, stream: str, config: Config, **options: str) -> ConsumerInfo:
+        """Create or update a consumer, and return it. ``options`` are further fields of the request.
+
+        After a lost response, the request is repeated unless the consumer has this configuration and its replicas.
+        """
+        # the newer subject would add ``name`` to a configuration that lacks it
         verb = "CREATE" if config.get("name") else "DURABLE.CREATE"
         name = config.get("durable_name") or config["name"]
-        body = {"stream_name": stream, "config": config, **more}
+        body = {"stream_name": stream, "config": config, **options}
 
-        async def outcome() -> ConsumerInfo | None:
+        async def consumer_if_applied() -> ConsumerInfo | None:
             info = await self.find_consumer(stream, name)
-            # an unchanged configuration is sent to add the replicas that it names
-            is_placed = info and info.members >= config.get("num_replicas", 0)
-            return info if info and is_placed and not settings_changed(config, info.config) else None
+            if info is None:
+                return None
+            # the settings alone prove nothing: an unchanged configuration is sent to add the replicas that it names
+            has_replicas = info.members >= config.get("num_replicas", 0)
+            return info if has_replicas and not settings_changed(config, info.config) else None
 
-        return await self.change(f"$JS.API.CONSUMER.{verb}.{stream}.{name}", ConsumerInfo, body, outcome=outcome)
+        subject = f"$JS.API.CONSUMER.{verb}.{stream}.{name}"
+        return await self.change(subject, ConsumerInfo, body, outcome=consumer_if_applied)

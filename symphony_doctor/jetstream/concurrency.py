@@ -30,19 +30,25 @@ async def first_election() -> AsyncIterator[None]:
     Before 2.15 the replica asks for votes after as little as 50 ms (raft.go, CampaignImmediately). A peer that is still
     creating other groups misses that, and the stream takes no writes until the next election, 4 to 9 s later.
     """
-    await (lock := _turns(asyncio.get_running_loop())).acquire()
-    turn = asyncio.create_task(asyncio.sleep(_TURN_SECONDS))
-    turn.add_done_callback(lambda _: lock.release())
+    lock = _turns(asyncio.get_running_loop())
+    await lock.acquire()
+    # the lock is released when the timer ends or is cancelled: after the block, or earlier if that takes too long
+    timer = asyncio.create_task(asyncio.sleep(_TURN_SECONDS))
+    timer.add_done_callback(lambda _: lock.release())
     try:
         yield
     finally:
-        turn.cancel()
+        timer.cancel()
 
 
 async def for_each(work: Callable[[T], Awaitable[U]], items: Iterable[T], at_once: int = AT_ONCE) -> list[U]:
-    """Return the result for each item. The first error cancels the others, and is raised when they have ended."""
+    """Run ``work`` on each item, at most ``at_once`` concurrently, and return the results in the order of the items.
+
+    The first error cancels the other work, and is raised when that has ended.
+    """
     all_items = list(items)
     results = dict[int, U]()
+    # all workers take from this one iterator
     pending = enumerate(all_items)
 
     async def worker() -> None:

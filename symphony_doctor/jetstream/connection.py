@@ -99,7 +99,11 @@ class Connection(Struct, frozen=True):
         return server_max_payload(self.nats)
 
     async def request(self, subject: str, payload: bytes, headers: bytes = b"", seconds: float = 0.0) -> bytes:
-        """Send one request, and return the response. ``headers`` is a whole block, as a stream stores it."""
+        """Send one request, and return the body of its response. ``headers`` is a whole block, as a stream stores it.
+
+        Raises ``RequestUncertain`` if no response arrives in ``seconds``, and ``RequestFailed`` if the request was
+        refused or had no responder. A lost connection is renewed if possible, but the request is not repeated.
+        """
         await self._renew()
         try:
             if headers:
@@ -107,12 +111,14 @@ class Connection(Struct, frozen=True):
                     await self.publish(subject, payload, inbox.subject, headers)
                     reply = await _next_response(inbox, seconds or self.seconds)
             else:
-                with self._translated(subject):
+                with self._translating_errors(subject):
                     reply = await self.nats.request(subject, payload, seconds or self.seconds)
         except RequestUncertain as error:
-            if error.code is None and await self._renew():
-                # as after a lost response, a read is repeated, and a change is examined
+            is_connection_lost = error.code is None
+            if is_connection_lost and await self._renew():
+                # this code lets the caller go on as after a lost response: it repeats a read, and examines a change
                 raise RequestUncertain(error.reason, Code.NO_RESPONSE, subject) from None
+            # a forbidden request gets no response either; only the doctor's own client records the server's error
             if subject.lower() in getattr(self.nats, "denied_subjects", ()):
                 raise RequestFailed("permissions violation for this user", None, subject) from None
             raise
@@ -121,23 +127,28 @@ class Connection(Struct, frozen=True):
         return reply.data
 
     async def publish(self, subject: str, payload: bytes = b"", reply: str = "", headers: bytes = b"") -> None:
-        """Send a message, and wait for nothing."""
-        with self._translated(subject):
+        """Send a message without waiting for a response. ``headers`` is a whole block. Raises ``RequestFailed``."""
+        with self._translating_errors(subject):
             if not headers:
                 await self.nats.publish(subject, payload, reply=reply)
                 return
+            # a raw header block bypasses the checks of nats-py, so they are made here
             self.require_open(subject)
             if len(headers) + len(payload) > self.max_payload:
                 raise nats.errors.MaxPayloadError
-            if {*subject} & {*" \t\r\n"}:
+            if any(whitespace in subject for whitespace in " \t\r\n"):
                 raise RequestFailed("the subject is not valid", None, subject)
             await publish_with_header_block(self.nats, subject, reply, headers, payload)
 
     @asynccontextmanager
     async def inbox(self, context: str, suffix: str = "") -> AsyncIterator[Subscription]:
-        """Subscribe to a new subject. A message that does not arrive in the block is a failure with ``context``."""
+        """Subscribe to a new inbox subject, which ends with ``suffix``, for the duration of the block.
+
+        A timeout or an error of the connection within the block is raised as a ``RequestFailed`` that names
+        ``context``.
+        """
         await self._renew()
-        with self._translated(context):
+        with self._translating_errors(context):
             subscription = await self.nats.subscribe(self.nats.new_inbox() + suffix)
             try:
                 yield subscription
@@ -147,7 +158,7 @@ class Connection(Struct, frozen=True):
     @asynccontextmanager
     async def listening(self, subject: str, receive: Callable[[Msg], Awaitable[None]]) -> AsyncIterator[Subscription]:
         """Pass the messages of a subject to ``receive``."""
-        with self._translated(subject):
+        with self._translating_errors(subject):
             subscription = await self.nats.subscribe(subject, cb=receive)
         try:
             yield subscription
@@ -164,26 +175,29 @@ class Connection(Struct, frozen=True):
     async def broadcast(
         self, subject: str, payload: bytes, enough: Callable[[list[bytes]], bool], seconds: float, *, repeats: bool
     ) -> list[bytes]:
-        """Send a request to all servers. Return the responses when there are ``enough``, or no more can arrive.
+        """Send a request to all servers. Return the responses as soon as there are ``enough``.
 
-        If it ``repeats``, it is sent once more after a silence: a request is lost while routes are being made. The
-        result has the responses to only one of the two, because not every response names its server.
+        If it ``repeats``, it is sent once more after a silence: a request is lost while routes are being made. Each
+        attempt has its own reply subject, and their responses are never mixed, because not every response names its
+        server. After ``seconds``, or if the connection is lost, the result is that of the attempt with most responses.
         """
-        silences = (min(seconds / 2, RESPONSE), seconds) if repeats else (seconds,)
-        rounds: dict[str, list[bytes]] = {}
+        # for each attempt: the seconds without a response after which it is given up
+        max_silences = (min(seconds / 2, RESPONSE), seconds) if repeats else (seconds,)
+        responses_by_reply: dict[str, list[bytes]] = {}
         with suppress(RequestUncertain):
             async with self.inbox(subject, ".*") as inbox, asyncio.timeout(seconds):
-                for silence in silences:
-                    reply = f"{inbox.subject[:-1]}{len(rounds)}"
-                    responses = rounds.setdefault(reply, [])
-                    await self.publish(subject, payload, reply)
+                for attempt, max_silence in enumerate(max_silences):
+                    reply_subject = inbox.subject.removesuffix("*") + str(attempt)
+                    responses = responses_by_reply.setdefault(reply_subject, [])
+                    await self.publish(subject, payload, reply_subject)
                     with suppress(nats.errors.TimeoutError):
                         while not enough(responses):
-                            message = await _next_response(inbox, silence)
-                            responses = rounds.get(message.subject, [])
+                            message = await _next_response(inbox, max_silence)
+                            # a late response belongs to the first attempt, and can still complete it
+                            responses = responses_by_reply.get(message.subject, [])
                             responses.append(message.data)
                         return responses
-        return max(rounds.values(), key=len, default=[])
+        return max(responses_by_reply.values(), key=len, default=[])
 
     def require_open(self, context: str) -> None:
         """Raise ``RequestUncertain`` with the server's reason if the connection is lost."""
@@ -191,7 +205,11 @@ class Connection(Struct, frozen=True):
             raise RequestUncertain(self.why_closed, None, context) from None
 
     @contextmanager
-    def _translated(self, context: str) -> Iterator[None]:
+    def _translating_errors(self, context: str) -> Iterator[None]:
+        """Raise each error of nats-py in the block as a ``RequestFailed`` that names ``context``.
+
+        It is a ``RequestUncertain`` if a server may have got the message: after a timeout, or a lost connection.
+        """
         try:
             yield
         except nats.errors.NoRespondersError:

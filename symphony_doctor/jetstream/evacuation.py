@@ -38,9 +38,13 @@ def peers_of(info: StreamInfo) -> frozenset[str]:
 
 
 async def hold(account: JetStream, stream: str, peer: str) -> None:
-    """Give an interest stream limits retention, if it has a replica on ``peer`` and its server needs that."""
+    """Give an interest stream limits retention before its replica on ``peer`` is replaced, if its version needs that.
+
+    Otherwise the new replica would drop messages until it has the consumers. Raises ``RepairRefused`` if it is not
+    safe.
+    """
     info = await account.stream(stream)
-    # a stream that is held already has limits retention
+    # after an earlier call the stream has limits retention, so it needs nothing more
     if peer not in peers_of(info) or not needs_hold(info.config, info.version):
         return
     if reason := obstacle(info.config, asdict(info.state), info.version):
@@ -49,7 +53,10 @@ async def hold(account: JetStream, stream: str, peer: str) -> None:
 
 
 async def hold_stream(account: JetStream, stream: str) -> None:
-    """Give an interest stream limits retention. Raises ``RepairRefused`` if it could then discard messages."""
+    """Give an interest stream limits retention, and note that in its metadata. Leave any other stream as it is.
+
+    Raises ``RepairRefused`` if the stream could then discard messages.
+    """
     info = await account.stream(stream)
     if info.config.get("retention") != "interest":
         return
@@ -60,49 +67,66 @@ async def hold_stream(account: JetStream, stream: str) -> None:
 
 
 async def release_stream(account: JetStream, stream: str) -> None:
-    """Undo ``hold_stream``, also that of an interrupted command. All replicas must have the consumers.
+    """Give a stream its interest retention back after ``hold_stream``, also after that of an interrupted command.
 
-    Raises ``RepairRefused`` for a stream whose scaling was interrupted, because that has more to finish.
+    All replicas must have the consumers by now. Raises ``RepairRefused`` for a stream whose scaling was interrupted,
+    because that has more to finish.
     """
     info = await account.stream(stream)
     mark = mark_of(info.config)
     if mark is None:
         return
-    has_pins = any(unpinned(consumer.config) != consumer.config for consumer in await account.consumers(stream))
-    if has_pins or mark.replicas != info.replicas:
+    has_pinned_consumers = any(
+        unpinned(consumer.config) != consumer.config for consumer in await account.consumers(stream)
+    )
+    if has_pinned_consumers or mark.replicas != info.replicas:
         raise RepairRefused(f"the scaling of stream {stream} is not finished")
-    await account.update_stream(without_mark((await account.stream(stream)).config))
+    # read again, because an update replaces the whole configuration
+    info = await account.stream(stream)
+    await account.update_stream(without_mark(info.config))
 
 
 async def move(account: JetStream, system: JetStream, key: str, stream: str, server: str) -> None:
     """Move a stream of the account ``key`` with its consumers from a running server to one that the meta leader picks.
 
-    The server keeps its copy until the new one is current. Raises ``RepairRefused`` before any change.
+    The server keeps its replica until the new one is current. A move that is already under way is only awaited. Raises
+    ``RepairRefused`` before any change, and ``RepairFailed`` if the stream stays on the server.
     """
+    peer = peer_id(server)
     info = await account.stream(stream)
     replicas = info.replicas
     is_under_way = info.members > replicas or info.cluster.desired
-    if peer_id(server) in peers_of(info) and not is_under_way:
-        if reason := obstacle(info.config, asdict(info.state), info.version):
-            raise RepairRefused(f"stream {stream} cannot be moved safely: {reason}")
-        async with first_election():
-            if replicas == 1:
-                await scaling.check_sources_idle(account, info)
-            await hold(account, stream, peer_id(server))
-            with ignoring(Code.NO_RESPONSE):
-                await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
+    if peer in peers_of(info) and not is_under_way:
+        await _request_move(account, system, key, info, server)
 
     async def has_begun() -> bool:
-        now = await account.stream(stream)
-        return peer_id(server) not in peers_of(now) or now.members > replicas
+        current = await account.stream(stream)
+        return peer not in peers_of(current) or current.members > replicas
 
     if not await until(has_begun, scaling.SETTLE):
         raise RepairFailed(f"stream {stream} does not leave {server}")
     info = await scaling.settle(account, info, replicas, is_fresh=False)
-    if peer_id(server) in peers_of(info):
+    if peer in peers_of(info):
         raise RepairFailed(f"stream {stream} is still on {server}")
+    # the count stays the same; this gives an interest stream its retention back
     await scaling.scale(account, stream, replicas)
     await scaling.settle_consumers(account, info)
+
+
+async def _request_move(account: JetStream, system: JetStream, key: str, info: StreamInfo, server: str) -> None:
+    """Check that a stream can get a new replica safely, prepare it, and ask the meta leader to move it off a server.
+
+    A lost response is ignored, because the caller watches for the effect. Raises ``RepairRefused``.
+    """
+    stream = info.name
+    if reason := obstacle(info.config, asdict(info.state), info.version):
+        raise RepairRefused(f"stream {stream} cannot be moved safely: {reason}")
+    async with first_election():
+        if info.replicas == 1:
+            await scaling.check_sources_idle(account, info)
+        await hold(account, stream, peer_id(server))
+        with ignoring(Code.NO_RESPONSE):
+            await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
 
 
 async def replicate_consumers(account: JetStream, stream: str, names: Collection[str], dead: str = "") -> None:
@@ -132,7 +156,12 @@ async def _consumer_to_raise(account: JetStream, stream: str, name: str) -> Cons
     return consumer if min(consumer.members, configured) < MIN_FAULT_TOLERANT else None
 
 
-async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead: str) -> None:
+async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead_peer: str) -> None:
+    """Give one consumer the replica count of its stream, and wait for its replicas, except that on ``dead_peer``.
+
+    If the server version needs intermediate counts, it passes through them, unless a peer is dead. A consumer that was
+    deleted or raised meanwhile is left alone. Raises ``RepairFailed``.
+    """
     stream = info.name
     replicas = info.replicas
     # read again, because its client can have changed it while the others were raised
@@ -142,20 +171,26 @@ async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead:
     if not consumer.cluster.leader:
         raise RepairFailed(f"consumer {name} of stream {stream} has no leader")
     config = consumer.config
-    between = [] if dead else stages({}, {"last_seq": 1}, info.version, consumer.members, replicas)
-    for number in (*between, replicas):
-        # only a consumer with a durable name follows its stream
-        follows = number == replicas and config.get("durable_name")
-        await account.update_consumer(stream, {**config, "num_replicas": 0 if follows else number})
-        await _settle_consumer(account, stream, name, number, dead)
+    # a consumer needs the same intermediate counts as an ordinary stream that is not empty
+    intermediate_counts = [] if dead_peer else stages({}, {"last_seq": 1}, info.version, consumer.members, replicas)
+    for count in (*intermediate_counts, replicas):
+        # the count 0 inherits that of the stream, but only for a consumer with a durable name
+        inherits_count = count == replicas and config.get("durable_name")
+        configured_count = 0 if inherits_count else count
+        await account.update_consumer(stream, {**config, "num_replicas": configured_count})
+        await _settle_consumer(account, stream, name, count, dead_peer)
 
 
-async def _settle_consumer(account: JetStream, stream: str, name: str, replicas: int, dead: str) -> None:
+async def _settle_consumer(account: JetStream, stream: str, name: str, replicas: int, dead_peer: str) -> None:
+    """Wait until a consumer has its replicas, all current except that on ``dead_peer``. Raises ``RepairFailed``."""
+
     async def has_settled() -> bool:
         info = await account.find_consumer(stream, name, patience=0)
-        if info is None or not dead:
-            return info is None or info.is_settled(replicas)
-        are_current = all(replica.current or replica.peer == dead for replica in info.cluster.replicas)
+        if info is None:
+            return True  # its client has deleted it
+        if not dead_peer:
+            return info.is_settled(replicas)
+        are_current = all(replica.current or replica.peer == dead_peer for replica in info.cluster.replicas)
         return info.members == replicas and are_current
 
     if not await until(has_settled, scaling.SETTLE):

@@ -10,7 +10,9 @@ from symphony_doctor.jetstream.errors import TEMPORARY, Code, ignoring
 from symphony_doctor.model import timing
 from symphony_doctor.polling import now
 
-META_SUBJECTS: Final = (_META_STEP_DOWN := "$JS.API.META.LEADER.STEPDOWN", _JSZ := "$SYS.REQ.SERVER.PING.JSZ")
+_META_STEP_DOWN: Final = "$JS.API.META.LEADER.STEPDOWN"
+_JSZ: Final = "$SYS.REQ.SERVER.PING.JSZ"
+META_SUBJECTS: Final = (_META_STEP_DOWN, _JSZ)
 
 _STALE_SECONDS: Final = timing.REPLICATION
 """Seconds for which a server may still name a leader that has stepped down."""
@@ -19,47 +21,68 @@ _STALE_SECONDS: Final = timing.REPLICATION
 async def move_leader(
     client: JetStream, stream: str, consumer: str = "", *, to: str = "", away_from: str = "", seconds: float = PATIENCE
 ) -> bool:
-    """Make ``to`` the leader, and return true on success. With ``away_from``, any other server is a success."""
-    asked = ""
-    asked_at = 0.0
+    """Ask leaders to step down until the server ``to`` leads. Return false if that does not happen in ``seconds``.
 
-    async def has_moved() -> bool:
-        nonlocal asked, asked_at
-        if not (leader := await _leader(client, stream, consumer)):
-            return False
-        if leader != away_from if away_from else leader == to:
+    With ``away_from``, any leader but that server is a success. The group is that of the ``consumer`` if one is named,
+    else that of the ``stream``, else the meta group.
+    """
+    last_asked_leader = ""
+    last_asked_at = 0.0
+
+    async def check_or_step_down() -> bool:
+        """Return true if the wanted server leads. Otherwise ask the leader to step down, unless it just was asked."""
+        nonlocal last_asked_leader, last_asked_at
+        leader = await _current_leader(client, stream, consumer)
+        if not leader:
+            return False  # an election is under way
+        is_wanted = leader != away_from if away_from else leader == to
+        if is_wanted:
             return True
-        if leader != asked or now() > asked_at + _STALE_SECONDS:
+        # for a moment, servers still name a leader that has stepped down
+        was_just_asked = leader == last_asked_leader and now() <= last_asked_at + _STALE_SECONDS
+        if not was_just_asked:
             await step_down(client, stream, consumer, to)
-            asked = leader
-            asked_at = now()
+            last_asked_leader = leader
+            last_asked_at = now()
         return False
 
-    return bool(await until(has_moved, seconds))
+    return bool(await until(check_or_step_down, seconds))
 
 
 async def renew_meta_leader(system: JetStream) -> bool:
     """Let any other server lead the meta group, and return true on success."""
-    leader = await _leader(system, "", "")
+    leader = await _current_leader(system, stream="", consumer="")
     return bool(leader) and await move_leader(system, "", away_from=leader)
 
 
 async def step_down(client: JetStream, stream: str, consumer: str = "", preferred: str = "") -> None:
-    """Ask a leader once to step down. The caller must check the effect."""
-    kind, name = ("CONSUMER", f"{stream}.{consumer}") if consumer else ("STREAM", stream)
-    subject = f"$JS.API.{kind}.LEADER.STEPDOWN.{name}" if stream else _META_STEP_DOWN
+    """Ask the leader of a consumer, of a stream, or else of the meta group to step down, in favour of ``preferred``.
+
+    Temporary errors are ignored, so the caller must check the effect.
+    """
+    if not stream:
+        subject = _META_STEP_DOWN
+    elif consumer:
+        subject = f"$JS.API.CONSUMER.LEADER.STEPDOWN.{stream}.{consumer}"
+    else:
+        subject = f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}"
     with ignoring(*TEMPORARY):
         if preferred:
-            # nats-server 2.10 rejects a preferred leader
-            with ignoring(Code.BAD_REQUEST if stream else Code.NO_PEERS):
+            # nats-server 2.10 rejects a preferred leader; then the request is repeated without one
+            rejection = Code.BAD_REQUEST if stream else Code.NO_PEERS
+            with ignoring(rejection):
                 await client.change(subject, object, {"placement": {"preferred": preferred}}, patience=0)
                 return
         await client.change(subject, object, patience=0)
 
 
-async def _leader(client: JetStream, stream: str, consumer: str) -> str:
-    if stream:
-        info = await client.find_consumer(stream, consumer, 0) if consumer else await client.stream(stream, 0)
+async def _current_leader(client: JetStream, stream: str, consumer: str) -> str:
+    """Return the leader of a consumer, of a stream, or else of the meta group; empty if none is reported."""
+    if not stream:
+        # the first response is enough
+        reports = await client.servers(_JSZ, Jsz, enough=bool)
+        return next((jsz.meta_cluster.leader for jsz in reports.values() if jsz and jsz.meta_cluster), "")
+    if consumer:
+        info = await client.find_consumer(stream, consumer, patience=0)
         return info.cluster.leader if info else ""
-    views = (await client.servers(_JSZ, Jsz, enough=bool)).values()
-    return next((view.meta_cluster.leader for view in views if view and view.meta_cluster), "")
+    return (await client.stream(stream, patience=0)).cluster.leader

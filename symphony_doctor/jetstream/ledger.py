@@ -75,7 +75,9 @@ class Servers(Struct, frozen=True):
 
     async def ask(self, subject: str, kind: type[T], **options: int) -> dict[str, T | None]:
         """Query a monitoring endpoint, and return the data of each response by server name."""
-        return await self.system.servers(subject, kind, options, lambda found: len(found) >= self.count, self.seconds)
+        return await self.system.servers(
+            subject, kind, options, lambda responses: len(responses) >= self.count, self.seconds
+        )
 
     async def streams(self, account: str) -> dict[str, tuple[StreamInfo, ...]]:
         """Return the streams of an account by server. Omit a server that returns an error, or does not respond."""
@@ -99,8 +101,10 @@ async def take_record(
 async def record_stream(account: JetStream, stream: str, patience: float = PATIENCE) -> StreamCopy:
     """Record a stream with its consumers. Raises ``RepairFailed``."""
     info = await account.stream(stream, patience)
-    may_have = info.state.consumer_count or info.members > 1
-    return replace(info, consumer_detail=await account.consumers(stream) if may_have else ()).as_copy()
+    # ``consumer_count`` counts only the consumers on the server that responds
+    may_have_consumers = info.state.consumer_count or info.members > 1
+    consumers = await account.consumers(stream) if may_have_consumers else ()
+    return replace(info, consumer_detail=consumers).as_copy()
 
 
 async def read_full(account: JetStream, servers: Servers | None, *, has_changed: bool = False) -> tuple[str, ...]:
@@ -113,8 +117,8 @@ async def read_full(account: JetStream, servers: Servers | None, *, has_changed:
         await asyncio.sleep(timing.USAGE_UPDATE + _PAUSE_SECONDS)
         return await read_full(account, servers)
     # JSZ has the same numbers, but a server reads the state of all its streams for it
-    usage = await servers.ask(_VARZ, dict[str, Any]) if servers else {}
-    return (*full_limits(info), *full_servers({name: varz for name, varz in usage.items() if varz}))
+    varz_by_server = await servers.ask(_VARZ, dict[str, Any]) if servers else {}
+    return (*full_limits(info), *full_servers({name: varz for name, varz in varz_by_server.items() if varz}))
 
 
 class Ledger(Struct, frozen=True):
@@ -131,116 +135,152 @@ class Ledger(Struct, frozen=True):
     seconds: float = SETTLE
 
     async def verify(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
-        """Compare, make the repairs that lose no data, and return the remaining differences."""
-        found = await self.compare(record, replicas)
-        differing = {difference.stream for difference in found}
-        streams = [stream for stream in record.streams if stream.name in differing]
+        """Compare the streams with a record, make the repairs that lose no data, and return the remaining differences.
 
-        async def mend(before: StreamCopy) -> bool:
-            differences = [difference for difference in found if difference.stream == before.name]
+        ``replicas`` has the expected replica count of each stream whose count was changed on purpose.
+        """
+        differences = await self.compare(record, replicas)
+        differing_names = {difference.stream for difference in differences}
+        differing_streams = [stream for stream in record.streams if stream.name in differing_names]
+
+        async def try_repair(recorded: StreamCopy) -> bool:
+            """Repair a stream, and return true if it may have changed. A failed repair may have changed it."""
+            stream_differences = [difference for difference in differences if difference.stream == recorded.name]
             try:
-                return await self._mend(record, before, replicas, differences)
+                return await self._repair_stream(record, recorded, replicas, stream_differences)
             except FAILURES as error:
-                self.tell(f"stream {before.name} was not repaired: {error}")
+                self.tell(f"stream {recorded.name} was not repaired: {error}")
                 return True
 
-        return await self.compare(record, replicas) if any(await for_each(mend, streams)) else found
+        may_have_changed = await for_each(try_repair, differing_streams)
+        if any(may_have_changed):
+            return await self.compare(record, replicas)
+        return differences
 
     async def compare(self, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
-        """Return the differences that persist after the replicas had time to catch up. Changes nothing."""
+        """Return the differences from a record that persist after the replicas had time to catch up. Change nothing.
+
+        Streams that differ are read again for ``seconds``, and for longer while a follower gets closer to its leader. A
+        storage limit that was reached since the record is a difference too. ``replicas`` has the expected counts.
+        """
         unsettled = record
         differences = list[Difference]()
-        lags: dict[tuple[str, str], int] = {}
+        smallest_lags: dict[tuple[str, str], int] = {}
         async for attempt in poll(self.seconds, _PAUSE_SECONDS):
-            earlier = later = await self.read(unsettled)
-            differences = compare(unsettled, earlier, later, replicas, allows_deletion=self.allows_deletion)
-            if differences:
-                # clients may have written between the responses of two servers
-                later = await self.read(unsettled)
-                differences = compare(unsettled, earlier, later, replicas, allows_deletion=self.allows_deletion)
-            names = {difference.stream for difference in differences}
-            unsettled = replace(
-                unsettled, streams=tuple(stream for stream in unsettled.streams if stream.name in names)
-            )
-            if _catches_up(later, names, lags):
+            differences, reading = await self._compare_once(unsettled, replicas)
+            differing_names = {difference.stream for difference in differences}
+            differing_streams = tuple(stream for stream in unsettled.streams if stream.name in differing_names)
+            unsettled = replace(unsettled, streams=differing_streams)
+            if _is_catching_up(reading, differing_names, smallest_lags):
                 attempt.extend(self.seconds)
             if not differences:
                 break
         try:
-            full = newly_full(record, await read_full(self.account, self.servers, has_changed=self.seconds > 0))
+            reached_limits = await read_full(self.account, self.servers, has_changed=self.seconds > 0)
+            storage_differences = newly_full(record, reached_limits)
         except RepairFailed as error:
-            full = [Difference(Kind.UNKNOWN, "", str(error))]
-        return [*differences, *full]
+            storage_differences = [Difference(Kind.UNKNOWN, "", str(error))]
+        return [*differences, *storage_differences]
+
+    async def _compare_once(self, record: Record, replicas: Mapping[str, int]) -> tuple[list[Difference], Reading]:
+        """Return the present differences from a record, and the latest reading of its streams.
+
+        Clients may write between the responses of two servers. So differences must be confirmed by a second reading.
+        """
+        first = await self.read(record)
+        differences = compare(record, first, first, replicas, allows_deletion=self.allows_deletion)
+        if not differences:
+            return differences, first
+        second = await self.read(record)
+        return compare(record, first, second, replicas, allows_deletion=self.allows_deletion), second
 
     async def read(self, record: Record) -> Reading:
         """Return the present copies of the recorded streams."""
         return await self._read(record.account, {stream.name for stream in record.streams})
 
     async def record(self, key: str, streams: Iterable[str], blocked: Collection[str] = ()) -> Record:
-        """Record streams as their servers report them, without the consumers of a server that is down.
+        """Record streams of the account ``key`` from the servers' own reports, which works while a server is down.
 
-        ``take_record`` fails on those. Raises ``RepairFailed`` if a stream has no leader. The ``blocked`` streams
-        cannot elect one, and are recorded from their only running replica.
+        ``take_record`` fails then, because the consumers on that server do not respond; here they are omitted. So is
+        a stream that was deleted. Each stream is recorded from its leader. The ``blocked`` streams cannot elect one,
+        and are recorded from their only running replica. Raises ``RepairFailed`` if another stream gets no leader in
+        time.
         """
-        pending = set(streams)
+        pending_names = set(streams)
         recorded = list[StreamCopy]()
         async for _ in poll(SETTLE):
-            reading = await self._read(key, pending)
-            pending.difference_update(reading.absent)
-            for name in sorted(pending):
-                copies = reading.copies.get(name, {})
-                if name in blocked and len(copies) == 1:
-                    recorded.extend(copies.values())
-                    pending.remove(name)
+            reading = await self._read(key, pending_names)
+            pending_names.difference_update(reading.absent)
+            for name in sorted(pending_names):
+                replicas_by_server = reading.copies.get(name, {})
+                if name in blocked and len(replicas_by_server) == 1:
+                    recorded.extend(replicas_by_server.values())
+                    pending_names.remove(name)
                 elif (leader := reading.leader(name)) is not None:
-                    recorded.append(replace(leader, consumers=_leading_consumers(reading.copies[name])))
-                    pending.remove(name)
-            if not pending:
-                return Record(key, tuple(recorded), await read_full(self.account, self.servers))
+                    recorded.append(replace(leader, consumers=_leading_consumers(replicas_by_server)))
+                    pending_names.remove(name)
+            if not pending_names:
+                reached_limits = await read_full(self.account, self.servers)
+                return Record(key, tuple(recorded), reached_limits)
             self.account.require_open("cannot record the streams")
-        raise RepairFailed(f"stream {min(pending)} has no leader")
+        raise RepairFailed(f"stream {min(pending_names)} has no leader")
 
     async def _read(self, key: str, names: set[str]) -> Reading:
-        copies: dict[str, dict[str, StreamCopy]] = {}
-        absent: set[str] = set()
-        # the comparison reports what could not be read
+        """Read the replicas of some streams of the account ``key``, and find out which of the streams were deleted.
+
+        With the system account, every server reports its own replica. Without it, only each leader does. A failed
+        request is ignored: the stream is then neither read nor deleted, and the comparison reports that.
+        """
+        replicas_by_stream: dict[str, dict[str, StreamCopy]] = {}
+        deleted_names: set[str] = set()
         with suppress(RequestFailed):
-            for server, streams in (await self.servers.streams(key) if self.servers else {}).items():
+            streams_by_server = await self.servers.streams(key) if self.servers else {}
+            for server, streams in streams_by_server.items():
                 for stream in streams:
                     if stream.name in names:
-                        copies.setdefault(stream.name, {})[server] = stream.as_copy(server)
+                        replicas_by_stream.setdefault(stream.name, {})[server] = stream.as_copy(server)
 
         async def ask_leader(name: str) -> None:
             with suppress(RequestFailed):
                 if await self.account.stream_unless_deleted(name, patience=0) is None:
-                    absent.add(name)
+                    deleted_names.add(name)
                 elif self.servers is None:
-                    copy = await record_stream(self.account, name, patience=0)
-                    copies[name] = {copy.leader: copy} if copy.leader else {}
+                    replica = await record_stream(self.account, name, patience=0)
+                    replicas_by_stream[name] = {replica.leader: replica} if replica.leader else {}
 
-        await for_each(ask_leader, names - copies.keys())
-        return Reading(copies, frozenset(absent), has_followers=self.servers is not None)
+        unreported_names = names - replicas_by_stream.keys()
+        await for_each(ask_leader, unreported_names)
+        return Reading(replicas_by_stream, frozenset(deleted_names), has_followers=self.servers is not None)
 
-    async def _mend(
-        self, record: Record, before: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
+    async def _repair_stream(
+        self, record: Record, recorded: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
     ) -> bool:
-        """Repair one stream. Return true if anything was changed."""
-        name = before.name
+        """Make the repair of one stream that fits its ``differences`` and loses no data. Return false if there is none.
+
+        Replicas that lack messages or consumer positions are copied again from a server that has everything. Otherwise
+        an unfinished scaling is finished, or a stalled stream gets a new leader.
+        """
+        name = recorded.name
         kinds = {difference.kind for difference in differences}
-        wanted = replicas.get(name, before.config["num_replicas"])
+        replica_count = replicas.get(name, recorded.config["num_replicas"])
         if Kind.MISSING in kinds:
             return False
-        is_damaged = bool(kinds & {Kind.MESSAGES, Kind.POSITION})
-        if not is_damaged and mark_of((await self.account.stream(name)).config):
+        lacks_data = bool(kinds & {Kind.MESSAGES, Kind.POSITION})
+        if lacks_data:
+            # none of the other repairs is safe: a new leader could be a replica that lacks messages
+            complete_server = await self.hand_over(record, recorded, replicas, differences) if replica_count > 1 else ""
+            if not complete_server:
+                return False
+            self.tell(f"{differences[0].text}; copying the stream again from {complete_server}")
+            await scaling.scale(self.account, name, replica_count, only_on=complete_server)
+            return True
+        info = await self.account.stream(name)
+        is_scaling_unfinished = mark_of(info.config) is not None
+        if is_scaling_unfinished:
             self.tell(f"finishing the scaling of stream {name}")
-            await scaling.scale(self.account, name, wanted)
+            await scaling.scale(self.account, name, replica_count)
             return True
-        if is_damaged and wanted > 1 and (holder := await self.hand_over(record, before, replicas, differences)):
-            self.tell(f"{differences[0].text}; copying the stream again from {holder}")
-            await scaling.scale(self.account, name, wanted, only_on=holder)
-            return True
-        # a new leader could be a copy that lacks messages
-        if Kind.STALLED in kinds and not is_damaged and wanted > 1:
+        if Kind.STALLED in kinds and replica_count > 1:
             self.tell(f"{differences[0].text}; changing its leader")
             await step_down(self.account, name)
             return True
@@ -249,18 +289,24 @@ class Ledger(Struct, frozen=True):
     async def hand_over(
         self, record: Record, before: StreamCopy, replicas: Mapping[str, int], differences: Sequence[Difference]
     ) -> str:
-        """Make the server whose copy may replace all others the leader. Return its name, or "" if none qualifies."""
-        holder = original_holder(before, differences) if self.servers is not None else ""
-        if not holder:
+        """Find the server whose replica of a stream may replace all others, make it the leader, and return its name.
+
+        It also becomes the leader of each consumer whose position differs. ``before`` is the stream as it was
+        recorded. Return an empty text if no server qualifies, the followers cannot be read, or a leader does not
+        move.
+        """
+        complete_server = original_holder(before, differences) if self.servers is not None else ""
+        if not complete_server:
             return ""
-        consumers = [difference.consumer for difference in differences if difference.kind is Kind.POSITION]
+        differing_consumers = [difference.consumer for difference in differences if difference.kind is Kind.POSITION]
         # the empty name stands for the stream itself
-        for consumer in dict.fromkeys(("", *consumers)):
-            if not await move_leader(self.account, before.name, consumer, to=holder):
+        for consumer in dict.fromkeys(("", *differing_consumers)):
+            if not await move_leader(self.account, before.name, consumer, to=complete_server):
                 return ""
-        # followers were compared with the former leader only
-        again = await replace(self, seconds=0.0).compare(replace(record, streams=(before,)), replicas)
-        return original_holder(before, again)
+        # the followers were compared with the former leader only, so the choice must be confirmed against the new one
+        without_waiting = replace(self, seconds=0.0)
+        new_differences = await without_waiting.compare(replace(record, streams=(before,)), replicas)
+        return original_holder(before, new_differences)
 
 
 def _leading_consumers(copies: Mapping[str, StreamCopy]) -> tuple[ConsumerCopy, ...]:
@@ -271,14 +317,19 @@ def _leading_consumers(copies: Mapping[str, StreamCopy]) -> tuple[ConsumerCopy, 
     return tuple(consumers)
 
 
-def _catches_up(reading: Reading, streams: Iterable[str], lags: dict[tuple[str, str], int]) -> bool:
-    """Tell whether a follower is closer to its leader than ever; ``lags`` keeps the smallest distances."""
+def _is_catching_up(reading: Reading, streams: Iterable[str], smallest_lags: dict[tuple[str, str], int]) -> bool:
+    """Tell whether any follower of these streams is closer to its leader than in all earlier readings.
+
+    ``smallest_lags`` has the messages by which each was behind, by stream and server, and is updated.
+    """
     is_closer = False
     for name in streams:
-        if (leader := reading.leader(name)) is None:
+        leader = reading.leader(name)
+        if leader is None:
             continue
-        for server, copy in reading.copies[name].items():
-            lag = max(0, leader.last - copy.last)
-            is_closer |= lag < lags.get((name, server), lag)
-            lags[name, server] = min(lag, lags.get((name, server), lag))
+        for server, replica in reading.copies[name].items():
+            lag = max(0, leader.last - replica.last)
+            smallest_lag = smallest_lags.get((name, server), lag)
+            is_closer |= lag < smallest_lag
+            smallest_lags[name, server] = min(lag, smallest_lag)
     return is_closer

@@ -48,34 +48,40 @@ class LoginRejected(RepairRefused):
 async def connect(
     endpoints: Iterable[Endpoint], login: Credentials, seconds: float, **own_user: str
 ) -> AsyncIterator[JetStream]:
-    """Connect to the first server that accepts the login. Raises ``RepairRefused`` if none does.
+    """Try the endpoints in order, each for ``seconds``, and yield a client of the first that accepts the login.
 
     ``own_user`` has ``user`` and ``password`` for a server that the doctor has started. No other gets a password.
+    If no login succeeds, raise ``RepairRefused``, or its subclass ``LoginRejected`` if a server has rejected the user.
     """
-    tried: dict[str, str] = {}  # one server for each reason
+    # each reason is reported once, with the first server that gave it
+    failures_by_reason: dict[str, str] = {}
     is_rejected = False
     for endpoint in endpoints:
         async with contextlib.AsyncExitStack() as stack:
-            reachable = await _reachable(endpoint, seconds, stack)
-            if isinstance(reachable, Missing):
-                tried[reachable.why] = reachable.why
+            reachable_endpoint = await _forward_if_pod(endpoint, seconds, stack)
+            if isinstance(reachable_endpoint, Missing):
+                failures_by_reason[reachable_endpoint.why] = reachable_endpoint.why
                 continue
             client = DoctorClient()
             stack.push_async_callback(_close, client)
             try:
                 async with asyncio.timeout(seconds):
-                    await client.connect(**_options(reachable, login, seconds, own_user))
+                    await client.connect(**_connect_options(reachable_endpoint, login, seconds, own_user))
                     await client.flush(int(seconds) + 1)  # the INFO with the user's limit follows the first PONG
-                    if login.made is None and login.account is not None:
+                    is_supplied_by_operator = login.made is None
+                    if is_supplied_by_operator and login.account is not None:
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
-                tried.setdefault(why := _words(client.server_error or error), f"{endpoint.address}: {why}")
-                is_rejected = is_rejected or is_rejection(client.server_error or error)
+                cause = client.server_error or error
+                reason = _describe_failure(cause)
+                failures_by_reason.setdefault(reason, f"{endpoint.address}: {reason}")
+                is_rejected = is_rejected or is_rejection(cause)
                 continue
             yield JetStream(client, max(seconds, RESPONSE))
             return
-    refusal = LoginRejected if is_rejected else RepairRefused
-    raise refusal(f"cannot log in to any server: {'; '.join(tried.values()) or 'no known address'}")
+    error_type = LoginRejected if is_rejected else RepairRefused
+    failures = "; ".join(failures_by_reason.values()) or "no known address"
+    raise error_type(f"cannot log in to any server: {failures}")
 
 
 def is_rejection(error: BaseException) -> bool:
@@ -84,18 +90,27 @@ def is_rejection(error: BaseException) -> bool:
     return "authorization" in text or "authentication" in text
 
 
-async def _reachable(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:
-    """Return the endpoint; for a pod, with the local address of a forwarded port."""
+async def _forward_if_pod(endpoint: Endpoint, seconds: float, stack: contextlib.AsyncExitStack) -> Endpoint | Missing:
+    """Return the endpoint; for a pod, with the local address of a port that is forwarded until ``stack`` ends."""
     if endpoint.pod is None:
         return endpoint
-    port = int(endpoint.address.rpartition(":")[2])
-    found = await forward_ports(endpoint.pod, (port,), endpoint.environment, Deadline.after(seconds), stack)
-    return found if isinstance(found, Missing) else replace(endpoint, address=format_address(*found[0][1:]))
+    _, _, pod_port = endpoint.address.rpartition(":")
+    forwarded = await forward_ports(
+        endpoint.pod, (int(pod_port),), endpoint.environment, Deadline.after(seconds), stack
+    )
+    if isinstance(forwarded, Missing):
+        return forwarded
+    _, local_host, local_port = forwarded[0]
+    return replace(endpoint, address=format_address(local_host, local_port))
 
 
-def _options(endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]) -> dict[str, Any]:
+def _connect_options(
+    endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]
+) -> dict[str, Any]:
+    """Return the options of nats-py for one attempt without reconnects. The name identifies this doctor to others."""
+    scheme = "tls" if endpoint.tls else "nats"
     options: dict[str, Any] = {
-        "servers": [f"{'tls' if endpoint.tls else 'nats'}://{endpoint.address}"],
+        "servers": [f"{scheme}://{endpoint.address}"],
         "name": connection_name(process_id()),
         "allow_reconnect": False,
         "max_reconnect_attempts": 0,
@@ -122,7 +137,8 @@ async def _close(client: Client) -> None:
             await client.close()
 
 
-def _words(error: BaseException) -> str:
+def _describe_failure(error: BaseException) -> str:
+    """Return why a login has failed, in a text that contains no secret."""
     text = server_reason(error)
     if is_rejection(error):
         return f"rejected the credentials ({text})"

@@ -21,9 +21,10 @@ SUBJECTS: Final = (*META_SUBJECTS, "$SYS.REQ.SERVER.PING.VARZ")
 
 
 async def store_removal(system: JetStream, leader_name: str) -> str:
-    """Let the meta leader that has removed a peer step down, if its version needs that.
+    """Make the removal of a peer permanent, by letting the meta leader that has removed it step down.
 
-    Return a warning if that has failed, and else an empty text.
+    On some versions a leader does not store the removal, and only learns it again as a follower. Return a warning if
+    the step-down has failed, and an empty text if it has succeeded or is not needed.
     """
     with suppress(RequestFailed):
         leader = await read_state(system, leader_name)
@@ -48,6 +49,6 @@ async def _has_committed(system: JetStream, leader_name: str) -> bool:
     if leader is None:
         return False
     if leader.leader != leader_name:
-        return True
+        return True  # it no longer leads, so there is nothing to wait for
     followers = await asyncio.gather(*(read_state(system, name) for name in leader.peers))
     return bool(followers) and all(state is not None and state.size == leader.size for state in followers)

@@ -27,35 +27,44 @@ _PAUSES: Final = (0.0, 0.1, 0.4, 0.7)
 async def connect_renewing(
     endpoints: Sequence[Endpoint], login: Credentials, seconds: float, renew: Renew | None
 ) -> AsyncIterator[JetStream]:
-    """Connect as ``connect`` does. With ``renew``, a rejection leads to a new login, now and later."""
+    """Log in to the first server that accepts a user, and yield a client that can survive the loss of that user.
+
+    Another program can push a JWT of the account that lacks the doctor's signing key. The servers then reject the user,
+    and close its connection. ``renew`` adds the key again and returns a new user, at the first login and at any later
+    request. Without ``renew``, the client never reconnects. Raises ``RepairRefused`` if no login succeeds.
+    """
     if renew is None:
         async with connect(endpoints, login, seconds) as client:
             yield client
         return
 
-    async def log_in(user: Credentials) -> JetStream:
-        for pause in _PAUSES:
-            try:
-                return await stack.enter_async_context(connect(endpoints, user, seconds))
-            except LoginRejected as rejection:
-                await asyncio.sleep(pause)
+    async with AsyncExitStack() as connections:
+
+        async def log_in(user: Credentials) -> JetStream:
+            """Connect, with a new user after each of a few rejections. The last rejection is raised."""
+            for pause in _PAUSES:
                 try:
-                    user = await renew()
-                except FAILURES as error:
-                    raise LoginRejected(f"{rejection}; {error}") from None
-        return await stack.enter_async_context(connect(endpoints, user, seconds))
+                    return await connections.enter_async_context(connect(endpoints, user, seconds))
+                except LoginRejected as rejection:
+                    await asyncio.sleep(pause)
+                    try:
+                        user = await renew()
+                    except FAILURES as error:
+                        raise LoginRejected(f"{rejection}; {error}") from None
+            return await connections.enter_async_context(connect(endpoints, user, seconds))
 
-    async def reconnect(closed: Client) -> Client | None:
-        # the server's reason gets lost if it closes a socket with unread data
-        reason = getattr(closed, "server_error", None)
-        if reason is not None and not is_rejection(reason):
-            return None
-        try:
-            return (await log_in(await renew())).nats
-        except FAILURES:
-            return None
+        async def reconnect(closed_client: Client) -> Client | None:
+            """Return a new client; ``None`` if the login fails, or the server has named a cause other than the user."""
+            # no cause may be known: the server's error gets lost if it closes a socket with unread data
+            server_error = getattr(closed_client, "server_error", None)
+            if server_error is not None and not is_rejection(server_error):
+                return None
+            try:
+                successor = await log_in(await renew())
+            except FAILURES:
+                return None
+            return successor.nats
 
-    async with AsyncExitStack() as stack:
         client = await log_in(login)
         renewal = Renewal(client.nats, reconnect)
         try:

@@ -17,7 +17,11 @@ from symphony_doctor.safety.ledger import settings_changed
 
 
 class Target(Struct, frozen=True):
-    """The object and the ``values`` of a request. ``began`` journals a state, and ``backup`` returns a new path."""
+    """The stream or consumer that a request changes, and the request's ``values``.
+
+    A request calls ``began`` with the former state just before its change, which writes that to the journal for an
+    undo. ``backup`` returns a new path for a backup file.
+    """
 
     client: JetStream
     stream: str
@@ -51,23 +55,32 @@ async def _update(target: Target, info: StreamInfo) -> str:
 
 
 async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
+    """Give a stream back the settings that it had ``before`` an update, and return a sentence on the result.
+
+    Raises ``RepairRefused`` if someone has changed them since, or if a former limit could delete messages.
+    """
     info = await target.client.stream(target.stream)
-    now = {key: info.config.get(key) for key in before}
-    if not settings_changed(now, before):
+    current = {key: info.config.get(key) for key in before}
+    if not settings_changed(current, before):
         return "the settings are as before"
-    if changed := settings_changed(now, target.values):
-        raise RepairRefused(f"{', '.join(changed)} changed after the repair")
-    # a server enforces a lower limit at once; the ages of the messages are not known here
-    used = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
-    used |= {key: now.get(key) or 0 for key in ("max_age", "max_msgs_per_subject") if info.state.messages}
-    if exceeded := [key for key in used if 0 < (before.get(key) or 0) < used[key]]:
-        raise RepairRefused(f"the former {exceeded[0]} can delete messages. Lower it by hand if you accept that")
-    target.began(now)
+    if changed_keys := settings_changed(current, target.values):
+        raise RepairRefused(f"{', '.join(changed_keys)} changed after the repair")
+    # a server enforces a lower limit at once, so each must stay at or above these values
+    lowest_safe_limits = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
+    if info.state.messages:
+        # the ages of the messages and their counts per subject are not known here, so these may not fall at all
+        lowest_safe_limits |= {key: current.get(key) or 0 for key in ("max_age", "max_msgs_per_subject")}
+    for key, lowest_safe_limit in lowest_safe_limits.items():
+        former_limit = before.get(key) or 0
+        if 0 < former_limit < lowest_safe_limit:
+            raise RepairRefused(f"the former {key} can delete messages. Lower it by hand if you accept that")
+    target.began(current)
     await target.client.update_stream({**info.config, **before})
     return f"restored {', '.join(before)}"
 
 
 async def _step_down(target: Target, info: StreamInfo) -> str:
+    """Let another replica lead the consumer, or else the stream. Raises ``RepairRefused`` if no other is online."""
     group = (await target.consumer_info() if target.consumer else info).cluster
     if all(replica.offline for replica in group.replicas):
         raise RepairRefused("no other replica is online. Start its nodes first")
@@ -92,6 +105,7 @@ async def _delete_empty(target: Target, info: StreamInfo) -> str:
 
 
 async def _recreate_mirror(target: Target, info: StreamInfo) -> str:
+    """Delete a mirror and create it again, so that it copies its origin anew. One on disk is backed up first."""
     if not info.config.get("mirror"):
         raise RepairRefused(f"the cluster changed since the plan: {target.stream} is not a mirror")
     backup = target.backup() if info.config.get("storage") == "file" else None
@@ -104,6 +118,7 @@ async def _recreate_mirror(target: Target, info: StreamInfo) -> str:
 
 
 async def _restore_stream(target: Target, before: Mapping[str, Any]) -> str:
+    """Undo the deletion of a stream: from its backup if there is one, else empty. Refuse if the name is in use."""
     if await target.client.find_stream(target.stream):
         raise RepairRefused(f"stream {target.stream} exists. To get the former one back, delete it first")
     target.began({})
@@ -122,10 +137,12 @@ async def _reset_consumer(target: Target, info: StreamInfo) -> str:
 
 
 async def _recreate_consumer(target: Target, info: StreamInfo) -> str:
+    """Delete a consumer and create it again with the same name and settings. Refuse on an interest stream."""
     if info.config.get("retention") == "interest":
         raise RepairRefused("the stream would delete its messages with the consumer. Create a second one by hand")
     config = (await target.consumer_info()).config
-    config = config if config.get("durable_name") else config | {"name": target.consumer}
+    if not config.get("durable_name"):
+        config = config | {"name": target.consumer}
     target.began({"config": config})
     await target.client.delete_consumer(target.stream, target.consumer)
     await target.client.create_consumer(target.stream, config)
@@ -140,38 +157,51 @@ async def _restore_consumer(target: Target, before: Mapping[str, Any]) -> str:
     return "created the consumer again"
 
 
-def _stream(*verbs: str) -> tuple[str, ...]:
+def _stream_subjects(*verbs: str) -> tuple[str, ...]:
     return tuple(f"API.STREAM.{verb}.{{}}" for verb in ("INFO", *verbs))
 
 
-def _consumer(*verbs: str) -> tuple[str, ...]:
-    return (*_stream(), *(f"API.CONSUMER.{verb}.{{}}.*" for verb in ("INFO", *verbs)))
+def _consumer_subjects(*verbs: str) -> tuple[str, ...]:
+    return (*_stream_subjects(), *(f"API.CONSUMER.{verb}.{{}}.*" for verb in ("INFO", *verbs)))
 
 
-_PAUSE: Final = "clients can wait for some seconds"
-_AGAIN: Final = "it delivers all stored messages again, also acknowledged ones"
+_ELECTION_EFFECT: Final = "clients can wait for some seconds"
+_REDELIVERY_EFFECT: Final = "it delivers all stored messages again, also acknowledged ones"
 
 REQUESTS: Final = {
-    "update": Request("Change {}", "the other settings stay the same", _stream("UPDATE"), _update, _undo_update),
-    "step-down": Request("Elect a new leader of {}", _PAUSE, _stream("LEADER.STEPDOWN"), _step_down),
-    "purge": Request("Purge {}", "the messages before that sequence are lost", _stream("PURGE"), _purge, deletes=True),
+    "update": Request(
+        "Change {}", "the other settings stay the same", _stream_subjects("UPDATE"), _update, _undo_update
+    ),
+    "step-down": Request("Elect a new leader of {}", _ELECTION_EFFECT, _stream_subjects("LEADER.STEPDOWN"), _step_down),
+    "purge": Request(
+        "Purge {}", "the messages before that sequence are lost", _stream_subjects("PURGE"), _purge, deletes=True
+    ),
     "delete-empty": Request(
-        "Delete {}", "its consumers are lost", _stream("DELETE", "CREATE"), _delete_empty, _restore_stream, deletes=True
+        "Delete {}",
+        "its consumers are lost",
+        _stream_subjects("DELETE", "CREATE"),
+        _delete_empty,
+        _restore_stream,
+        deletes=True,
     ),
     "recreate-mirror": Request(
         "Delete {} and create it again",
         "it loses its consumers, and the messages that its origin lacks; a mirror on disk is backed up first",
-        (*_stream("DELETE", "CREATE", "SNAPSHOT", "RESTORE", "UPDATE"), "SNAPSHOT.*.{}.>"),
+        (*_stream_subjects("DELETE", "CREATE", "SNAPSHOT", "RESTORE", "UPDATE"), "SNAPSHOT.*.{}.>"),
         _recreate_mirror,
         _restore_stream,
         deletes=True,
     ),
-    "step-down-consumer": Request("Elect a new leader of {}", _PAUSE, _consumer("LEADER.STEPDOWN"), _step_down),
-    "reset-consumer": Request("Reset {}", _AGAIN, _consumer("RESET"), _reset_consumer, deletes=True),
+    "step-down-consumer": Request(
+        "Elect a new leader of {}", _ELECTION_EFFECT, _consumer_subjects("LEADER.STEPDOWN"), _step_down
+    ),
+    "reset-consumer": Request(
+        "Reset {}", _REDELIVERY_EFFECT, _consumer_subjects("RESET"), _reset_consumer, deletes=True
+    ),
     "recreate-consumer": Request(
         "Delete {} and create it again",
-        _AGAIN,
-        _consumer("DELETE", "CREATE", "DURABLE.CREATE"),
+        _REDELIVERY_EFFECT,
+        _consumer_subjects("DELETE", "CREATE", "DURABLE.CREATE"),
         _recreate_consumer,
         _restore_consumer,
         deletes=True,

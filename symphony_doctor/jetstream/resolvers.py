@@ -40,6 +40,7 @@ class _Varz(Struct):
 
     @property
     def signers(self) -> frozenset[str]:
+        """Return the keys that may sign an account: each operator's signing keys, and its own unless it is strict."""
         keys: set[str] = set()
         for operator in self.trusted_operators_claim or ():
             keys.update(operator.nats.signing_keys or ())
@@ -85,22 +86,28 @@ class Copies(Struct, frozen=True):
 
 
 async def read_copies(system: JetStream, account: str) -> Copies:
-    """Query the account's JWT and the trusted operators from the connected server and all its route peers."""
+    """Ask the connected server and all its route peers for their JWT of an account, and for the keys that they trust.
 
-    def size(found: Iterable[_Varz | None]) -> int:
-        return 1 + max((varz.remotes for varz in found if varz), default=0)
-
-    responses = await system.servers(_VARZ, _Varz, enough=lambda found: len(found) >= size(found.values()))
-    states = [varz or _Varz() for varz in responses.values()]
-    held = await look_up(system, account, size(states))
+    A key counts as trusted only if every server trusts it. A server that responds with an error trusts none.
+    """
+    responses = await system.servers(_VARZ, _Varz, enough=lambda so_far: len(so_far) >= _server_count(so_far.values()))
+    reports = [varz or _Varz() for varz in responses.values()]
+    server_count = _server_count(reports)
+    stored_jwts = await look_up(system, account, server_count)
+    trusted_keys = frozenset.intersection(*(varz.signers for varz in reports)) if reports else frozenset()
     return Copies(
         account=account,
-        trusted=frozenset.intersection(*(varz.signers for varz in states)) if states else frozenset(),
-        is_strict=any(varz.is_strict for varz in states),
-        held=tuple(held),
-        responded=min(len(states), len(held)),
-        servers=size(states),
+        trusted=trusted_keys,
+        is_strict=any(varz.is_strict for varz in reports),
+        held=tuple(stored_jwts),
+        responded=min(len(reports), len(stored_jwts)),
+        servers=server_count,
     )
+
+
+def _server_count(reports: Iterable[_Varz | None]) -> int:
+    """Return how many servers are running: the one that reports the most route peers, and those peers."""
+    return 1 + max((varz.remotes for varz in reports if varz), default=0)
 
 
 async def look_up(system: JetStream, account: str, servers: int) -> list[bytes]:

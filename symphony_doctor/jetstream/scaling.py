@@ -6,12 +6,14 @@
 replicas are current. After an interruption, call it again to continue; with nothing to do it sends one request. Streams
 can be scaled concurrently. Compare them with the ledger afterwards.
 
-Some streams need more than one STREAM.UPDATE. They carry a mark in their metadata until all is done:
+Some streams need more than one STREAM.UPDATE. Until all is done, a key in their metadata (the ``Mark``) records the
+target, so that a later call can continue:
 
 - nats-server 2.15 gives an interest stream its replicas before its consumers, and these drop what arrives in between.
   The stream has limits retention for that time.
 - Before 2.15, new replicas that are a majority can elect one of themselves, which is empty. From 2.12 on that concerns
-  only consumers: they are pinned to their one replica and scaled afterwards, and an interest stream is held as above.
+  only consumers: they are pinned, which means configured to keep their one replica, and are scaled afterwards. An
+  interest stream has limits retention meanwhile, as above.
   Work queues, and all streams of older servers, get their replicas one at a time.
 - In the versions ``OUTDATED_PEERS``, a third or later replica can lack itself among its peers. Another update adds it:
   for the stream, that is the one which removes the mark. Its consumers get theirs before that.
@@ -22,10 +24,11 @@ STREAM.UPDATE resets omitted settings, so the whole configuration is read before
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Container, Iterable
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import asdict
 
 from symphony_doctor.formats.nats.api_responses import ConsumerInfo, StreamInfo
@@ -77,9 +80,11 @@ async def scale(
     info: StreamInfo | None = None,
     may_skip_sourced: bool = False,
 ) -> None:
-    """Scale a stream to ``replicas``, and add configured replicas that no server stores.
+    """Scale a stream to ``replicas``, and add configured replicas that no server stores. Wait until all are current.
 
-    ``only_on`` names the leader, whose copy then replaces all others. The caller must know that it has all their
+    An interrupted call has left its target in the stream's metadata (the ``Mark``), and is continued.
+
+    ``only_on`` names the leader, whose replica then replaces all others. The caller must know that it has all their
     messages, here and when scaling down. ``info`` is the stream, if it was just read. ``may_skip_sourced`` allows
     scaling to one replica while messages arrive from sources, although a few can be skipped.
 
@@ -87,33 +92,49 @@ async def scale(
     """
     info = info or await account.stream(stream)
     earlier_mark = mark_of(info.config)
-    if earlier_mark is not None or info.cluster.desired:
-        # an earlier call is unfinished, so the peers are not final yet
+    is_continuation = earlier_mark is not None
+    if is_continuation or info.cluster.desired:
+        # an earlier change is unfinished, so the peers are not final yet
+        seconds = SETTLE if is_continuation else timing.ELECTION
         with suppress(RepairFailed):
-            info = await settle(account, info, info.replicas, SETTLE if earlier_mark else timing.ELECTION)
-    if earlier_mark is not None and not only_on and replicas >= info.members:
+            info = await settle(account, info, info.replicas, seconds)
+    keeps_all_replicas = not only_on and replicas >= info.members
+    if is_continuation and keeps_all_replicas:
+        # the interrupted call may have ended before this step
         info = await _restart_sources(account, info)
     config = without_mark(info.config)
-    members = info.members
     if only_on and info.cluster.leader != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
-    lowest = 1 if only_on else _count_before_placing(info, replicas)
-    if earlier_mark is None and lowest is None and config["num_replicas"] == replicas:
+
+    # replicas are replaced or placed by scaling down to this count first; ``None`` if that is not needed
+    first_down_to = 1 if only_on else _count_before_placing(info, replicas)
+    needs_no_update = not is_continuation and first_down_to is None and config["num_replicas"] == replicas
+    if needs_no_update:
         await settle(account, info, replicas)
         return
-    grows = replicas > (lowest or members)
-    if earlier_mark is None and grows and (reason := obstacle(config, asdict(info.state), info.version)):
-        raise RepairRefused(f"stream {stream} cannot be scaled safely: {reason}")
-    if (lowest or replicas) < members and not is_staged(info.version):
+
+    adds_replicas = replicas > (first_down_to or info.members)
+    if adds_replicas and not is_continuation:
+        refusal = obstacle(config, asdict(info.state), info.version)
+        if refusal:
+            raise RepairRefused(f"stream {stream} cannot be scaled safely: {refusal}")
+    await _check_scaling_down(account, info, first_down_to or replicas, may_skip_sourced=may_skip_sourced)
+
+    has_limits_retention_already = earlier_mark is not None and earlier_mark.is_held
+    needs_limits_retention = has_limits_retention_already or (adds_replicas and needs_hold(config, info.version))
+    origin_count = earlier_mark.upstreams if earlier_mark else len(followed(info.silent))
+    mark = Mark(replicas, is_held=needs_limits_retention, upstreams=origin_count)
+    await _resize(account, info, mark, first_down_to)
+
+
+async def _check_scaling_down(account: JetStream, info: StreamInfo, count: int, *, may_skip_sourced: bool) -> None:
+    """Raise ``RepairRefused`` if going down to ``count`` replicas can lose a consumer's state or sourced messages."""
+    if count >= info.members:
+        return
+    if not is_staged(info.version):
         await _check_single_consumers(account, info)
-    if (lowest or replicas) == 1 < members and not may_skip_sourced:
+    if count == 1 and not may_skip_sourced:
         await check_sources_idle(account, info)
-    mark = Mark(
-        replicas,
-        is_held=(earlier_mark is not None and earlier_mark.is_held) or (grows and needs_hold(config, info.version)),
-        upstreams=earlier_mark.upstreams if earlier_mark else len(followed(info.silent)),
-    )
-    await _resize(account, info, mark, lowest)
 
 
 def _count_before_placing(info: StreamInfo, replicas: int) -> int | None:
@@ -124,59 +145,118 @@ def _count_before_placing(info: StreamInfo, replicas: int) -> int | None:
     return info.members if info.members < min(replicas, info.replicas) else None
 
 
-async def _resize(account: JetStream, info: StreamInfo, mark: Mark, lowest: int | None) -> None:
-    """Send the updates that reach the target in ``mark``. If ``lowest`` is set, scale down to that first."""
+class _ReplicaUpdates(Struct):
+    """The updates that change the replica count of one stream, with the state that passes from one to the next."""
+
+    account: JetStream
+    info: StreamInfo
+    """the stream as it was last read"""
+    mark: Mark
+    consumers_to_pin: list[ConsumerInfo]
+    """the consumers that must keep one replica while the stream gets more"""
+    needs_mark: bool
+    """whether work follows the updates, which a later call must find after an interruption"""
+
+    async def send(self, count: int) -> None:
+        """Set the replica count. A single replica that gets its first peers waits for its turn among all streams."""
+        causes_first_election = self.info.members == 1 < count and not is_staged(self.info.version)
+        if not causes_first_election:
+            await self._update(count)
+            return
+        async with first_election():
+            # a client may have changed the stream, or added a consumer, before this turn
+            self.info = await self.account.stream(self.info.name)
+            self.consumers_to_pin = await _consumers_to_pin(self.account, self.info, self.mark)
+            self.needs_mark |= bool(self.consumers_to_pin)
+            await self._update(count)
+
+    async def await_replicas(self, count: int) -> None:
+        """Wait until ``count`` replicas are current. After a single replica has got peers, restart its sources."""
+        was_single = self.info.members == 1
+        self.info = await settle(self.account, self.info, count, is_fresh=False)
+        if was_single:
+            self.info = await _restart_sources(self.account, self.info)
+
+    async def _update(self, count: int) -> None:
+        """Pin the consumers unless the stream is to have one replica, and send the stream's new configuration."""
+        if count > 1:
+            for consumer in self.consumers_to_pin:
+                await self.account.update_consumer(self.info.name, pinned(consumer.config))
+        config = {**without_mark(self.info.config), "num_replicas": count}
+        if self.needs_mark:
+            config = with_mark(config, self.mark)
+        # a replica without files reports that it cannot store the update, which takes effect and removes it
+        harmless_errors = (Code.STREAM_ERROR,) if count < self.info.members else ()
+        with ignoring(*harmless_errors):
+            await self.account.update_stream(config)
+
+
+async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_to: int | None) -> None:
+    """Bring a stream to the replica count in ``mark``. If ``first_down_to`` is set, scale down to that count first.
+
+    Usually that is one update. Some streams and server versions need intermediate counts, pinned consumers, or
+    further work afterwards. Then each update stores ``mark`` in the stream's metadata, and the last step removes it.
+    """
     stream = info.name
-    replicas = mark.replicas
-    pins = await _consumers_to_pin(account, info, mark) if (lowest or info.members) == 1 < replicas else []
+    target_count = mark.replicas
+    start_count = first_down_to or info.members
+    consumers_to_pin = await _consumers_to_pin(account, info, mark) if start_count == 1 < target_count else []
     # servers scale consumers down with their stream, but not up again
-    lowered = [consumer.config for consumer in await account.consumers(stream)] if lowest else []
+    former_consumers = await account.consumers(stream) if first_down_to else ()
     has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
-    between = stages(info.config, asdict(info.state), info.version, lowest or info.members, replicas)
-    updates_again = _needs_second_update(account, info, lowest or info.members, replicas)
-    is_marked = any((mark_of(info.config), lowest, mark.is_held, has_origins, pins, between, updates_again))
-    # set the mark before the pins, because a later run finds them by it
-    for number in filter(None, (lowest or (1 if pins else None), *between, replicas)):
-        elects = info.members == 1 < number and not is_staged(info.version)
+    intermediate_counts = stages(info.config, asdict(info.state), info.version, start_count, target_count)
+    has_several_steps = bool(first_down_to or consumers_to_pin or intermediate_counts)
+    has_work_afterwards = mark.is_held or has_origins or _needs_second_update(account, info, start_count, target_count)
+    needs_mark = mark_of(info.config) is not None or has_several_steps or has_work_afterwards
+
+    counts = [*intermediate_counts, target_count]
+    if first_down_to:
+        counts.insert(0, first_down_to)
+    elif consumers_to_pin:
+        # this update only stores the mark, by which a later call finds the pinned consumers
+        counts.insert(0, 1)
+    updates = _ReplicaUpdates(account, info, mark, consumers_to_pin, needs_mark)
+    await _step_through(updates, counts, intermediate_counts)
+
+    for consumer in former_consumers:
+        was_scaled_down = (first_down_to or 1) < consumer.config.get("num_replicas", 0) <= target_count
+        if was_scaled_down:
+            await account.update_consumer(stream, consumer.config)
+    if updates.needs_mark:
+        await _finish_scaling(account, stream, has_origins=has_origins)
+
+
+async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], intermediate_counts: Container[int]) -> None:
+    """Give a stream each replica count in turn, and wait for its replicas each time.
+
+    If an update is definitely refused, the mark and the temporary settings are removed before the error is raised.
+    """
+    for count in counts:
+        is_intermediate = count in intermediate_counts
         try:
-            async with first_election() if elects else nullcontext():
-                if elects:  # a client may have changed the stream, or added a consumer, before this turn
-                    info = await account.stream(stream)
-                    pins = await _consumers_to_pin(account, info, mark)
-                    is_marked |= bool(pins)
-                due_pins = pins if number > 1 else []
-                for consumer in due_pins:
-                    await account.update_consumer(stream, pinned(consumer.config))
-                wanted = {**without_mark(info.config), "num_replicas": number}
-                # a replica without files reports that it cannot store the update, which takes effect and removes it
-                with ignoring(*((Code.STREAM_ERROR,) if number < info.members else ())):
-                    await account.update_stream(with_mark(wanted, mark) if is_marked else wanted)
+            await updates.send(count)
         except (RequestFailed, RepairRefused) as error:
-            # an account with tiers may have no tier for an intermediate number
-            if number in between and isinstance(error, RequestFailed) and error.code == Code.NO_TIER:
-                continue
+            lacks_tier = isinstance(error, RequestFailed) and error.code == Code.NO_TIER
+            if is_intermediate and lacks_tier:
+                continue  # an account with tiers may have no limits for this count, but for the next
             # an update that may still take effect needs its mark
             if not isinstance(error, RequestUncertain):
-                await _release(account, stream)
+                await _finish_scaling(updates.account, updates.info.name)
             raise
-        was_single = info.members == 1
-        info = await settle(account, info, number, is_fresh=False)
-        info = await _restart_sources(account, info) if was_single else info
-        if number in between:
-            await settle_consumers(account, info)
-    to_raise = [config for config in lowered if (lowest or 1) < config.get("num_replicas", 0) <= replicas]
-    for config in to_raise:
-        await account.update_consumer(stream, config)
-    if is_marked:
-        await _release(account, stream, follows=has_origins)
+        await updates.await_replicas(count)
+        if is_intermediate:
+            await settle_consumers(updates.account, updates.info)
 
 
 async def _check_single_consumers(account: JetStream, info: StreamInfo) -> None:
-    """Refuse to remove the only copy of a consumer: before 2.15 it moves without its unacknowledged messages."""
+    """Refuse to scale down if a persistent consumer with unacknowledged messages has its only replica on a follower.
+
+    Before 2.15, such a consumer moves to the stream's leader without the record of those messages.
+    """
     stream = info.name
     for consumer in await account.consumers(stream):
-        is_away = consumer.members == 1 and consumer.cluster.leader != info.cluster.leader
-        if is_away and is_lasting(consumer.config) and consumer.num_ack_pending:
+        is_only_on_follower = consumer.members == 1 and consumer.cluster.leader != info.cluster.leader
+        if is_only_on_follower and is_lasting(consumer.config) and consumer.num_ack_pending:
             raise RepairRefused(
                 f"only {consumer.cluster.leader} knows which messages consumer {consumer.name} has not acknowledged. "
                 f"Make it the leader of stream {stream} first"
@@ -217,21 +297,30 @@ async def check_sources_idle(account: JetStream, info: StreamInfo) -> None:
 
 
 async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) -> list[ConsumerInfo]:
-    """Return the consumers that must keep one replica while their stream is scaled up."""
+    """Return the consumers that must be configured to keep one replica while their stream is scaled up.
+
+    On some versions, the new and empty replicas of a consumer could otherwise elect one of themselves. That concerns
+    the consumers that inherit their replica count, except on a work queue. A consumer without a name takes no
+    update: it is omitted, or causes ``RepairRefused`` if the stream has interest retention.
+    """
     stream = info.name
     if not needs_pins(info.version) or info.config.get("retention") == "workqueue":
         return []
     consumers = await account.consumers(stream) if info.state.consumer_count else []
-    named = list(filter(_has_name, consumers))
-    if mark.is_held and len(named) < len(consumers):
+    named_consumers = list(filter(_has_name, consumers))
+    if mark.is_held and len(named_consumers) < len(consumers):
         raise RepairRefused(
             f"stream {stream} cannot be scaled safely while it has a consumer without a name. Stop its client first"
         )
-    return [consumer for consumer in named if not consumer.config.get("num_replicas")]
+    return [consumer for consumer in named_consumers if not consumer.config.get("num_replicas")]
 
 
 async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
-    """Scale the pinned consumers up. On a held stream, give every consumer the stream's replica count."""
+    """Let the pinned consumers inherit the stream's replica count again.
+
+    If the stream has limits retention in place of interest retention, also raise the consumers with a count of their
+    own.
+    """
     stream = info.name
     replicas = info.replicas
     for consumer in await account.consumers(stream):
@@ -243,7 +332,11 @@ async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> 
 
 
 def _needs_second_update(account: JetStream, info: StreamInfo, had: int, wanted: int) -> bool:
-    """Tell whether any server needs it. During an upgrade, the followers that suffer can be newer than the leader."""
+    """Tell whether replicas need a further update to learn their peers, after a change from ``had`` to ``wanted``.
+
+    That depends on the version. All servers count, because during an upgrade a follower can be newer than the
+    leader.
+    """
     return any(needs_second_update(version, had, wanted) for version in {info.version, *account.server_versions})
 
 
@@ -267,9 +360,11 @@ def new_mark(info: StreamInfo) -> Mark:
 
 @asynccontextmanager
 async def raising_consumers(account: JetStream, info: StreamInfo, names: Iterable[str]) -> AsyncIterator[None]:
-    """Correct the peers of the consumers that get the stream's replica count in this block, if the servers need that.
+    """Surround a block that gives the consumers ``names`` the replica count of their stream.
 
-    The stream has a mark meanwhile, so that ``scale`` corrects them after an interruption.
+    On some versions, a third replica lacks itself among its peers until the next update, so each consumer is updated
+    again afterwards. Until then the stream has a ``Mark`` in its metadata, so that ``scale`` does it after an
+    interruption.
     """
     stream = info.name
     if not _needs_second_update(account, info, had=2, wanted=info.replicas):
@@ -277,7 +372,7 @@ async def raising_consumers(account: JetStream, info: StreamInfo, names: Iterabl
         return
     was_marked = mark_of(info.config) is not None
     if not was_marked:
-        # someone may have scaled the stream by hand
+        # someone may have scaled the stream by hand; the update could then make it read its sources twice
         await _leave_first_leader(account, info)
         info = await account.stream(stream)
         await account.update_stream(with_mark(info.config, new_mark(info)))
@@ -292,13 +387,13 @@ async def settle_consumers(account: JetStream, info: StreamInfo) -> None:
     stream = info.name
     replicas = info.replicas
 
-    def expected(consumer: ConsumerInfo) -> int:
+    def expected_replicas(consumer: ConsumerInfo) -> int:
         config = consumer.config
         # a consumer without a durable name may have one replica, regardless of its stream
         return int(config.get("num_replicas") or (replicas if config.get("durable_name") else consumer.members))
 
     async def have_settled() -> bool:
-        return all(consumer.is_settled(expected(consumer)) for consumer in await account.consumers(stream))
+        return all(consumer.is_settled(expected_replicas(consumer)) for consumer in await account.consumers(stream))
 
     if not await until(have_settled, SETTLE):
         raise RepairFailed(f"not all replicas of the consumers of stream {stream} are current after {SETTLE:g} s")
@@ -312,7 +407,10 @@ def time_to_copy(size: int, messages: int) -> float:
 async def settle(
     account: JetStream, info: StreamInfo, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
 ) -> StreamInfo:
-    """Wait until a stream has ``replicas`` current replicas. The default timeout grows with the stream's size."""
+    """Wait until a stream has ``replicas`` current replicas, and return it. Raises ``RepairFailed`` after ``seconds``.
+
+    The default timeout depends on the stream's size. If ``info`` ``is_fresh`` and shows that state, nothing is sent.
+    """
     if is_fresh and info.is_settled(replicas):
         return info
     seconds = seconds or time_to_copy(info.state.bytes, info.state.messages)
@@ -323,28 +421,35 @@ async def settle(
                 return info
             # a change of peers takes a second at best, and each request slows the servers down
             attempt.every = 0.5 if info.cluster.desired else 0.25
+    message = f"not all replicas of stream {info.name} are current after {seconds:.0f} s"
+    # from 2.15 on, the server describes its unfinished change of peers
     status = (info.cluster.desired or {}).get("status") or {}
-    raise RepairFailed(
-        f"not all replicas of stream {info.name} are current after {seconds:.0f} s"
-        + (f": {status['description']}" if status.get("description") else "")
-    )
+    if status.get("description"):
+        message += f": {status['description']}"
+    raise RepairFailed(message)
 
 
-async def _follow(account: JetStream, stream: str, expected: int) -> None:
-    """Change the leader until the stream has contact with all its origins, or at least ``expected`` of them."""
-    in_contact = 0
-    for attempt in range(_MAX_STEP_DOWNS + 1):
-        if attempt:
+async def _restore_contact_with_origins(account: JetStream, stream: str, former_contacts: int) -> None:
+    """Wait until a mirror or a stream with sources has contact with its origins. If it has not, change its leader.
+
+    After a change of the leader, ``former_contacts`` origins are enough, because one that was unreachable before the
+    scaling stays so. Raises ``RepairFailed`` if several changes do not help.
+    """
+    contacts = 0
+    for step_downs in range(_MAX_STEP_DOWNS + 1):
+        if step_downs:
             await step_down(account, stream)
-        async for reading in poll(_RESUME_SECONDS if attempt else _NO_CONTACT_SECONDS):
+        timeout = _RESUME_SECONDS if step_downs else _NO_CONTACT_SECONDS
+        async for attempt in poll(timeout):
             with ignoring(*TEMPORARY):
-                waited = reading.waited
+                # only a contact since the start of this wait counts
+                max_silence = min(attempt.waited, _NO_CONTACT_SECONDS)
                 info = await account.stream(stream, patience=0)
-                in_contact = sum(0 <= seconds <= min(waited, _NO_CONTACT_SECONDS) for seconds in info.silent.values())
-                if in_contact >= (len(info.config.get("sources") or ()) or 1):
+                contacts = sum(0 <= silence <= max_silence for silence in info.silent.values())
+                origin_count = len(info.config.get("sources") or ()) or 1  # a mirror has one origin
+                if contacts >= origin_count:
                     return
-        # an origin that was unreachable before stays so
-        if attempt and in_contact >= expected:
+        if step_downs and contacts >= former_contacts:
             return
     raise RepairFailed(
         f"stream {stream} does not follow its origin, also after {_MAX_STEP_DOWNS} changes of its leader"
@@ -352,28 +457,37 @@ async def _follow(account: JetStream, stream: str, expected: int) -> None:
 
 
 async def _finish_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
-    """Give the consumers of a marked stream their replicas and their peers, as far as the servers need that."""
-    has_pins = needs_pins(info.version)
-    updates_again = _needs_second_update(account, info, had=2, wanted=info.replicas)
-    if has_pins:
+    """Complete the consumers of a stream that was scaled, as far as the server version needs that.
+
+    Pinned consumers get their replicas. When those are current, each replicated consumer is updated once more, so
+    that all its replicas learn their peers.
+    """
+    may_have_pinned_consumers = needs_pins(info.version)
+    needs_peer_correction = _needs_second_update(account, info, had=2, wanted=info.replicas)
+    if may_have_pinned_consumers:
         await _scale_consumers(account, info, mark)
     # with interest retention, a replica that lacks a consumer would drop messages
-    if has_pins or updates_again or mark.is_held:
+    if may_have_pinned_consumers or needs_peer_correction or mark.is_held:
         await settle_consumers(account, info)
-    if updates_again:
+    if needs_peer_correction:
         replicated = [consumer.name for consumer in await account.consumers(info.name) if consumer.members > 1]
         await _correct_consumer_peers(account, info.name, replicated)
 
 
-async def _release(account: JetStream, stream: str, *, follows: bool = False) -> None:
-    """Remove the mark and restore the retention. With ``follows``, first wait for contact with the origins."""
+async def _finish_scaling(account: JetStream, stream: str, *, has_origins: bool = False) -> None:
+    """End a scaling: complete the consumers, remove the ``Mark`` from the metadata, and restore the retention.
+
+    If the stream ``has_origins``, it must have contact with them first. A stream without a mark needs only that.
+    """
     info = await account.stream(stream)
     mark = mark_of(info.config)
     if mark is not None:
         await _finish_consumers(account, info, mark)
-    if follows:
-        await _follow(account, stream, mark.upstreams if mark else 0)
+    if has_origins:
+        former_contacts = mark.upstreams if mark else 0
+        await _restore_contact_with_origins(account, stream, former_contacts)
     if mark is not None:
+        # read again, because an update replaces the whole configuration
         info = await account.stream(stream)
         await account.update_stream(without_mark(info.config))
         if mark.is_held:

@@ -49,7 +49,9 @@ class ConsumerRecord(Struct, frozen=True):
 
     def as_copy(self) -> ConsumerCopy:
         """Convert the consumer to the ledger's type."""
-        acknowledged, delivered = map(Position, (self.acknowledged, self.delivered), self.counts)
+        acknowledged_count, delivered_count = self.counts
+        acknowledged = Position(self.acknowledged, acknowledged_count)
+        delivered = Position(self.delivered, delivered_count)
         return ConsumerCopy(self.name, self.config, self.created, delivered, acknowledged, self.leader, (*self.copies,))
 
 
@@ -139,26 +141,31 @@ async def read_state(system: JetStream, server: str) -> ServerState | None:
 
 
 async def read_streams(system: JetStream, server: str) -> tuple[StreamRecord, ...]:
-    """Return all streams of all accounts that a server has, with their consumers."""
+    """Return all streams of all accounts that a server has, with their consumers. Raises ``RequestFailed``.
 
-    async def accounts(**options: object) -> dict[str, tuple[StreamInfo, ...]]:
-        answer = await system.server(server, "JSZ", Jsz, _LISTING_SECONDS, accounts=True, **options)
-        if answer is None:
+    JSZ is read in pages of accounts. If there are several, the pages are compared with a list of all accounts, and
+    each account that they have missed is requested by its key.
+    """
+
+    async def request_jsz(**options: object) -> dict[str, tuple[StreamInfo, ...]]:
+        jsz = await system.server(server, "JSZ", Jsz, _LISTING_SECONDS, accounts=True, **options)
+        if jsz is None:
             raise RequestFailed(f"{server} does not list its streams")
-        return {detail.id: detail.stream_detail for detail in answer.account_details}
+        return {detail.id: detail.stream_detail for detail in jsz.account_details}
 
-    details = {"streams": True, "consumer": True, "config": True}
-    by_account = await accounts(**details, limit=_ACCOUNTS_PER_PAGE)
-    if len(by_account) == _ACCOUNTS_PER_PAGE:
-        all_accounts = await accounts(limit=_ALL_ACCOUNTS)
+    with_details = {"streams": True, "consumer": True, "config": True}
+    streams_by_account = await request_jsz(**with_details, limit=_ACCOUNTS_PER_PAGE)
+    is_page_full = len(streams_by_account) == _ACCOUNTS_PER_PAGE
+    if is_page_full:
+        all_accounts = await request_jsz(limit=_ALL_ACCOUNTS)
         for offset in range(_ACCOUNTS_PER_PAGE, len(all_accounts), _ACCOUNTS_PER_PAGE):
-            by_account |= await accounts(**details, limit=_ACCOUNTS_PER_PAGE, offset=offset)
+            streams_by_account |= await request_jsz(**with_details, limit=_ACCOUNTS_PER_PAGE, offset=offset)
         # the first page is not sorted before 2.10.28 and 2.11.2, and accounts come and go between pages
-        for account in all_accounts.keys() - by_account.keys():
-            by_account |= await accounts(**details, account=account)
+        for account in all_accounts.keys() - streams_by_account.keys():
+            streams_by_account |= await request_jsz(**with_details, account=account)
     records: list[StreamRecord] = []
-    for account, streams in by_account.items():
-        records.extend(_record(server, account, stream) for stream in streams)
+    for account, streams in streams_by_account.items():
+        records.extend(_stream_record(server, account, stream) for stream in streams)
     return tuple(records)
 
 
@@ -167,13 +174,15 @@ async def read_all_streams(system: JetStream, servers: Iterable[str]) -> tuple[S
     merged: dict[tuple[str, str], StreamRecord] = {}
     for server in servers:
         for stream in await read_streams(system, server):
-            merged[stream.key] = _joined(merged[stream.key], stream) if stream.key in merged else stream
+            merged[stream.key] = _merge_reports(merged[stream.key], stream) if stream.key in merged else stream
     return tuple(merged.values())
 
 
-def _record(server: str, account: str, info: StreamInfo) -> StreamRecord:
+def _stream_record(server: str, account: str, info: StreamInfo) -> StreamRecord:
+    """Convert a stream as one server reports it. ``copies`` has only that server's replica."""
     # without the internal consumers that servers create for mirrors and sources
     consumers = (consumer for consumer in info.consumer_detail if consumer.config and not consumer.config.get("direct"))
+    leader, _ = info.servers(server)
     return StreamRecord(
         account=account,
         name=info.name,
@@ -181,8 +190,8 @@ def _record(server: str, account: str, info: StreamInfo) -> StreamRecord:
         messages=info.state.messages,
         first=info.state.first_seq,
         last=info.state.last_seq,
-        consumers=tuple(_consumer(server, consumer) for consumer in consumers),
-        leader=info.servers(server)[0],
+        consumers=tuple(_consumer_record(server, consumer) for consumer in consumers),
+        leader=leader,
         copies={server: info.state.last_seq},
         created=info.created,
         size=info.state.bytes,
@@ -191,7 +200,8 @@ def _record(server: str, account: str, info: StreamInfo) -> StreamRecord:
     )
 
 
-def _consumer(server: str, info: ConsumerInfo) -> ConsumerRecord:
+def _consumer_record(server: str, info: ConsumerInfo) -> ConsumerRecord:
+    """Convert a consumer as one server reports it. One without a leader's name counts as reported by its leader."""
     return ConsumerRecord(
         name=info.name,
         config=info.config,
@@ -205,12 +215,24 @@ def _consumer(server: str, info: ConsumerInfo) -> ConsumerRecord:
     )
 
 
-def _joined(first: StreamRecord, second: StreamRecord) -> StreamRecord:
-    """Merge two servers' reports of a stream. Each server lists only the consumers that it hosts."""
-    newest = max(first, second, key=lambda report: (report.leader in report.copies, report.last, report.messages))
+def _merge_reports(first: StreamRecord, second: StreamRecord) -> StreamRecord:
+    """Merge two servers' reports of a stream, with the replicas and the consumers of both.
+
+    The state is that of the leader's report, or else of the one that is furthest. Each server lists only the consumers
+    that it hosts. If both list one, the report of that consumer's leader is preferred.
+    """
+
+    def authority(report: StreamRecord) -> tuple[bool, int, int]:
+        is_by_leader = report.leader in report.copies
+        return is_by_leader, report.last, report.messages
+
     consumers: dict[str, ConsumerRecord] = {}
     for consumer in (*first.consumers, *second.consumers):
-        known = consumers.get(consumer.name)
-        best = consumer if known is None or (consumer.is_by_leader and not known.is_by_leader) else known
-        consumers[consumer.name] = replace(best, copies={**(known.copies if known else {}), **consumer.copies})
-    return replace(newest, consumers=tuple(consumers.values()), copies={**first.copies, **second.copies})
+        earlier = consumers.get(consumer.name)
+        if earlier is None:
+            consumers[consumer.name] = consumer
+        else:
+            preferred = consumer if consumer.is_by_leader and not earlier.is_by_leader else earlier
+            consumers[consumer.name] = replace(preferred, copies=earlier.copies | consumer.copies)
+    best_report = max(first, second, key=authority)
+    return replace(best_report, consumers=tuple(consumers.values()), copies=first.copies | second.copies)

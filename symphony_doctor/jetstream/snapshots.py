@@ -37,7 +37,7 @@ GIVEN_UP: Final = 6.0
 _REMOVAL_SECONDS: Final = 0.25
 """Seconds in which a server removes the stream of a refused upload. NATS 2.10 responds to no deletion meanwhile."""
 
-_BUSY: Final = _RESPONSE_SECONDS + 20.0
+_BUSY_SECONDS: Final = _RESPONSE_SECONDS + 20.0
 """Seconds after which a server has given up a restore that was interrupted, or lost a request."""
 
 
@@ -56,37 +56,46 @@ class _Upload(Struct):
 async def snapshot(
     client: JetStream, stream: StreamInfo, **options: bool
 ) -> AsyncIterator[tuple[Head, AsyncIterator[bytes]]]:
-    """Start a snapshot of a stream with its consumers, and yield its head and its chunks. Raises ``RequestFailed``.
+    """Start a snapshot of a stream with its consumers, and yield its configuration and state, and its chunks of data.
 
-    Before 2.15, that of a memory stream fails with ``Code.SNAPSHOT_FAILED``.
+    ``options`` are further fields of the request. Temporary errors are retried. Raises ``RequestFailed``: before
+    2.15, that of a memory stream has ``Code.SNAPSHOT_FAILED``.
     """
     subject = f"$JS.API.STREAM.SNAPSHOT.{stream.name}"
+    # a large stream gets larger chunks, as far as the payload limit allows
     chunk_size = max(_CHUNK_BYTES, min(4 * _CHUNK_BYTES, client.max_payload // 2, stream.state.bytes // 16))
+    is_in_memory = stream.config.get("storage") == "memory"
     # an interrupted snapshot of files blocks the next one until the server notices
-    passing = TEMPORARY if stream.config.get("storage") == "memory" else TEMPORARY | {Code.SNAPSHOT_FAILED}
-    async with AsyncExitStack() as stack:
+    retried_codes = TEMPORARY if is_in_memory else TEMPORARY | {Code.SNAPSHOT_FAILED}
+    async with AsyncExitStack() as subscription:
 
         async def start() -> tuple[Head, AsyncIterator[bytes]]:
             # a new inbox for each request: a request that timed out can still start a snapshot
-            await stack.aclose()
-            parts = await stack.enter_async_context(client.inbox(subject))
-            body = {"deliver_subject": parts.subject, "chunk_size": chunk_size, **options}
-            return await client.read(subject, Head, body, patience=0), _chunks(client, parts)
+            await subscription.aclose()
+            inbox = await subscription.enter_async_context(client.inbox(subject))
+            body = {"deliver_subject": inbox.subject, "chunk_size": chunk_size, **options}
+            head = await client.read(subject, Head, body, patience=0)
+            return head, _receive_chunks(client, inbox)
 
-        yield await retry(start, poll(PATIENCE), passing)
+        yield await retry(start, poll(PATIENCE), retried_codes)
 
 
-async def _chunks(client: JetStream, parts: Subscription) -> AsyncIterator[bytes]:
+async def _receive_chunks(client: JetStream, inbox: Subscription) -> AsyncIterator[bytes]:
+    """Yield the chunks of a snapshot, and acknowledge them. An empty message ends it.
+
+    Raises ``RequestFailed`` if a chunk is missing, or if that last message has an error status.
+    """
     count = 0
-    while (part := await parts.next_msg(timeout=_RESPONSE_SECONDS)).data:
+    while (message := await inbox.next_msg(timeout=_RESPONSE_SECONDS)).data:
         count += 1
-        if part.reply:
+        if message.reply:
             # the subject of the acknowledgement ends with the number of the chunk
-            if part.reply.rpartition(".")[2] != str(count):
+            _, _, chunk_number = message.reply.rpartition(".")
+            if chunk_number != str(count):
                 raise RequestFailed("a chunk was lost in transit")
-            await client.publish(part.reply)
-        yield part.data
-    headers = part.headers or {}
+            await client.publish(message.reply)
+        yield message.data
+    headers = message.headers or {}
     if headers.get("Status", "").startswith(("4", "5")):
         status = f"{headers['Status']} {headers.get('Description', '')}".strip()
         raise RequestFailed(f"the server reports status {status}", int(headers["Status"]))
@@ -100,31 +109,37 @@ async def upload(
     *,
     is_unsized: bool = False,
 ) -> StreamInfo:
-    """Create a stream from the rest of a file. ``advance`` gets the size of each chunk. See also ``unsized_start``.
+    """Create a stream from an archive, which is read from the file's present position. Return the new stream.
+
+    ``advance`` gets the size of each chunk that was sent. With ``is_unsized``, the start of the archive is rewritten
+    so that it declares no size (``unsized_start``).
 
     Raises ``RequestFailed``, and ``OSError`` for the file. A chunk has no number, so a lost one ends the upload.
+    What a failed upload has left on the servers is removed, unless it is a trial stream, which its owner deletes.
     """
     name = head.config["name"]
-    patient = replace(client, seconds=_RESPONSE_SECONDS)
-    size = min(_CHUNK_BYTES, client.max_payload)
+    patient_client = replace(client, seconds=_RESPONSE_SECONDS)
+    chunk_size = min(_CHUNK_BYTES, client.max_payload)
     # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
-    counts = {key: value for key, value in head.state.items() if isinstance(value, int)}
+    counters = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):
         try:
-            start = BytesIO(unsized_start(archive, has_consumers=not is_trial(head.config)) if is_unsized else b"")
+            rewritten_start = unsized_start(archive, has_consumers=not is_trial(head.config)) if is_unsized else b""
         except (ValueError, TypeError) as error:
             raise RequestFailed(f"its archive is not valid: {error}") from None
-        subject = f"$JS.API.STREAM.RESTORE.{name}"
-        target = (await patient.change(subject, _Upload, Head(head.config, counts))).deliver_subject
+        start = BytesIO(rewritten_start)
+        response = await patient_client.change(f"$JS.API.STREAM.RESTORE.{name}", _Upload, Head(head.config, counters))
         try:
-            while part := start.read(size) or archive.read(size):
-                await patient.deliver(target, object, part)
-                advance(len(part))
-            seconds = min(_RESTORE_SECONDS, time_to_copy(counts.get("bytes", 0), counts.get("messages", 0)))
-            return await replace(client, seconds=seconds).deliver(target, StreamInfo, b"")
+            while chunk := start.read(chunk_size) or archive.read(chunk_size):
+                await patient_client.deliver(response.deliver_subject, object, chunk)
+                advance(len(chunk))
+            # an empty chunk ends the upload, and its response comes only when the server has loaded the stream
+            load_seconds = min(_RESTORE_SECONDS, time_to_copy(counters.get("bytes", 0), counters.get("messages", 0)))
+            return await replace(client, seconds=load_seconds).deliver(response.deliver_subject, StreamInfo, b"")
         except (RequestFailed, OSError) as error:
-            is_ended = isinstance(error, RequestFailed) and (error.code or 0) > 0
-            await asyncio.sleep(_REMOVAL_SECONDS if is_ended else GIVEN_UP)
+            # a positive code is the server's own refusal; otherwise it still waits for chunks, until it gives up
+            is_ended_by_server = isinstance(error, RequestFailed) and (error.code or 0) > 0
+            await asyncio.sleep(_REMOVAL_SECONDS if is_ended_by_server else GIVEN_UP)
             if not is_trial(head.config):
                 await free_name(client, name)
             raise
@@ -142,14 +157,19 @@ def is_store_failure(error: Exception) -> bool:
 
 
 async def free_name(client: JetStream, name: str) -> None:
-    """Remove what a failed upload has left: a part of the stream, or an assignment without a stream."""
+    """Remove what a failed upload has left: a part of the stream, or an assignment without a stream.
+
+    A stream of that name that a client has created is left alone. Failures are ignored.
+    """
     with suppress(RequestFailed):
         if name not in await client.stream_names():
             return
         with ignoring(Code.NO_RESPONSE, Code.NO_LEADER, Code.STREAM_OFFLINE):
             # a stream that a client has just created is not found at once
             find = partial(client.for_new_streams().find_stream, name)
-            if (info := await until(find, GIVEN_UP) or await find()) and not restoring(info.config):
+            info = await until(find, GIVEN_UP) or await find()
+            belongs_to_client = info is not None and not restoring(info.config)
+            if belongs_to_client:
                 return
         await client.delete_stream(name)
 
@@ -187,25 +207,39 @@ def last_sequence(path: Path) -> int | None:
 
 
 async def restore(client: JetStream, config: Config, path: Path) -> None:
-    """Load a file of ``back_up`` into a closed stream, and open that with a configuration. Raises ``RequestFailed``."""
+    """Create a stream with ``config`` from a file that ``back_up`` has written. Raises ``RequestFailed``.
 
-    async def once() -> None:
+    The stream is loaded without its subjects, so that no client writes to it, and gets them in a last update. An upload
+    is repeated while the servers are busy, have no room yet, or still have the leftover of an interrupted one.
+    """
+
+    async def upload_once() -> None:
+        """Upload the file. After a failure, prepare the next attempt or prevent it, and raise."""
         with opened(path) as (head, file):
-            closed = for_restore(config, path.name, head.state.get("consumer_count", 0))
+            closed_config = for_restore(config, path.name, head.state.get("consumer_count", 0))
             try:
-                await upload(client, Head(closed, head.state), file, is_unsized=True)
+                await upload(client, Head(closed_config, head.state), file, is_unsized=True)
             except RequestFailed as error:
                 if is_store_failure(error):
-                    error.code = None  # so it is not repeated
-                # an interrupted call has left it
-                if error.code in NAME_TAKEN and (left := await client.find_stream(config["name"])):
-                    if not restoring(left.config):
-                        raise RequestFailed(f"a client has created {left.name} again. Its backup is {path}") from None
-                    await asyncio.sleep(GIVEN_UP)
-                    await free_name(client, left.name)
+                    error.code = None  # an error without a code is not retried
+                if error.code in NAME_TAKEN:
+                    await _remove_interrupted_restore(client, config["name"], path)
                 raise
 
-    await retry(once, poll(_BUSY, every=1.0), TEMPORARY | NAME_TAKEN | NO_ROOM | {Code.RESTORE_FAILED})
+    retried_codes = TEMPORARY | NAME_TAKEN | NO_ROOM | {Code.RESTORE_FAILED}
+    await retry(upload_once, poll(_BUSY_SECONDS, every=1.0), retried_codes)
     # the leader confirms a restore just before it serves the stream
-    await until(partial(client.for_new_streams().find_stream, config["name"]), _RESPONSE_SECONDS, 0.05)
+    await until(partial(client.for_new_streams().find_stream, config["name"]), _RESPONSE_SECONDS, every=0.05)
     await client.update_stream(config)
+
+
+async def _remove_interrupted_restore(client: JetStream, name: str, backup_path: Path) -> None:
+    """Remove the stream that an interrupted restore has left, if any. Raises ``RequestFailed`` if it is a client's."""
+    existing = await client.find_stream(name)
+    if existing is None:
+        return
+    if not restoring(existing.config):
+        raise RequestFailed(f"a client has created {existing.name} again. Its backup is {backup_path}") from None
+    # when a server gives up the abandoned upload, it deletes any stream of that name, also a new one
+    await asyncio.sleep(GIVEN_UP)
+    await free_name(client, existing.name)

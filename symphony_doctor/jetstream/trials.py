@@ -31,16 +31,20 @@ def trial_name(name: str) -> str:
 
 
 @asynccontextmanager
-async def trial_stream(client: JetStream, config: Config, *more: str) -> AsyncIterator[Config]:
-    """Yield the configuration of a trial stream, with ``more`` settings of the original. Deletes it afterwards."""
-    kept = {key: config[key] for key in ("storage", "num_replicas", "placement", *more) if key in config}
+async def trial_stream(client: JetStream, config: Config, *further_keys: str) -> AsyncIterator[Config]:
+    """Yield the configuration of a trial stream for ``config``. A stream of its name is deleted before and afterwards.
+
+    It has the storage, replicas and placement of the original, and the settings that ``further_keys`` name.
+    """
+    copied_keys = ("storage", "num_replicas", "placement", *further_keys)
+    copied_settings = {key: config[key] for key in copied_keys if key in config}
     # an account can require max_bytes
     limits = {"max_msgs": 1, "max_bytes": min(1, config.get("max_bytes", -1))}
     name = trial_name(config["name"])
     client = replace(client, seconds=RESPONSE)
     await client.delete_stream(name)
     try:
-        yield for_restore({**limits, **kept, "name": name}, "trial")
+        yield for_restore({**limits, **copied_settings, "name": name}, "trial")
     finally:
         await client.delete_stream(name)
 
@@ -58,26 +62,33 @@ async def try_archive(client: JetStream, config: Config, archive: BinaryIO, stat
 async def try_settings(client: JetStream, config: Config, *, is_clustered: bool) -> None:
     """Let the server check the settings for an existing stream, as if that were deleted."""
     name = config["name"]
-    # The server checks settings and limits before it finds the name taken. A single one counts both reservations
-    with ignoring(*NAME_TAKEN, *(() if is_clustered else (Code.NO_STORAGE, Code.NO_MEMORY))):
+    # the server checks settings and limits before it finds the name taken, so that error means success
+    expected_errors = set(NAME_TAKEN)
+    if not is_clustered:
+        # a single server counts the reservations of both the existing and the new stream
+        expected_errors |= {Code.NO_STORAGE, Code.NO_MEMORY}
+    with ignoring(*expected_errors):
         await client.read(f"$JS.API.STREAM.RESTORE.{name}", object, Head(config, {}))
     for subject in config.get("subjects") or ():
-        found = await client.read("$JS.API.STREAM.NAMES", Page[str], {"subject": subject})
-        if others := {*(found.streams or ())} - {name}:
-            raise RequestFailed(f"stream {min(others)} has its subject {subject}")
+        page = await client.read("$JS.API.STREAM.NAMES", Page[str], {"subject": subject})
+        if other_streams := set(page.streams or ()) - {name}:
+            raise RequestFailed(f"stream {min(other_streams)} has its subject {subject}")
 
 
 async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config]) -> None:
-    """Let the server check the settings of consumers, by the update of one that does not exist."""
+    """Let the server validate the settings of consumers, without creating any. Raises ``RequestFailed`` for a refusal.
+
+    Each configuration is sent as an update of a consumer that does not exist. The server checks the settings first.
+    """
 
     async def try_consumer(config: Config) -> None:
-        names = {
-            "name": trial_name(stream),
-            **({"durable_name": trial_name(stream)} if "durable_name" in config else {}),
-        }
+        trial_config = {**config, "name": trial_name(stream), "num_replicas": 0}
+        if "durable_name" in config:
+            trial_config["durable_name"] = trial_name(stream)
         try:
-            await client.update_consumer(stream, {**config, **names, "num_replicas": 0})
+            await client.update_consumer(stream, trial_config)
         except RequestFailed as error:
-            raise type(error)(f"consumer {config.get('durable_name') or config.get('name')}: {error.reason}") from None
+            consumer_name = config.get("durable_name") or config.get("name")
+            raise type(error)(f"consumer {consumer_name}: {error.reason}") from None
 
     await for_each(try_consumer, configs)

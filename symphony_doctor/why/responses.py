@@ -182,7 +182,10 @@ class Event(Struct, frozen=True):
 
 
 class Response(Struct, frozen=True):
-    """The fields that are read of any response. ``data`` and the lists of details have the same form."""
+    """The fields that `why` reads of any response: of the monitoring endpoints, of traces, and of lists of consumers.
+
+    ``data`` and the lists of details have the same form.
+    """
 
     data: Response | None = None
     error: ApiError | None = None

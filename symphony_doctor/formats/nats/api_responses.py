@@ -121,9 +121,12 @@ class Replicated(Struct, frozen=True, kw_only=True):
         return self.is_led and self.members == replicas and are_current and not self.cluster.desired
 
     def servers(self, sender: str) -> tuple[str, tuple[str, ...]]:
-        """Return the leader and all members. The ``sender`` of the response is the leader if it is standalone."""
-        leader = self.cluster.leader or ("" if self.cluster.replicas else sender)
-        return leader, tuple(sorted({leader, *(replica.name for replica in self.cluster.replicas)} - {""}))
+        """Return the leader and the sorted names of all members. Without a group, the response's ``sender`` leads."""
+        leader = self.cluster.leader
+        if not leader and not self.cluster.replicas:
+            leader = sender
+        members = {leader, *(replica.name for replica in self.cluster.replicas)} - {""}
+        return leader, tuple(sorted(members))
 
 
 class Sequences(Struct, frozen=True):
@@ -208,14 +211,17 @@ class StreamInfo(Replicated, frozen=True):
 
     def as_copy(self, sender: str = "") -> StreamCopy:
         """Convert the stream with its durable consumers to the ledger's type."""
-        numbers = self.state.messages, self.state.first_seq, self.state.last_seq
+        leader, members = self.servers(sender)
         consumers = tuple(consumer.as_copy(sender) for consumer in self.consumer_detail if is_durable(consumer.config))
         return StreamCopy(
             self.name,
             self.config,
             self.created,
-            *numbers,
-            *self.servers(sender),
+            self.state.messages,
+            self.state.first_seq,
+            self.state.last_seq,
+            leader,
+            members,
             self.silent,
             consumers,
             self.state.span,
