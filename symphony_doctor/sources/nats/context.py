@@ -24,7 +24,7 @@ from symphony_doctor.sources.child_environment import child_environment
 from symphony_doctor.sources.files.reading import list_directory, read_text
 from symphony_doctor.sources.nats.credentials import Credentials, Tls, checked_tls, creds_file, nkey_file
 
-_MAX_FILE_BYTES = 1024 * 1024
+_LIMIT = 1024 * 1024
 _MAX_CONTEXTS = 1000
 _NSC_SECONDS = 10
 
@@ -127,7 +127,7 @@ def selected_context(environment: Mapping[str, str]) -> str:
     """Return the name that ``nats context select`` wrote, or an empty string."""
     if not environment.get("XDG_CONFIG_HOME") and not environment.get("HOME"):
         return ""
-    content = read_text(_nats_config_folder(environment) / "context.txt", _MAX_FILE_BYTES)
+    content = read_text(_nats_config_folder(environment) / "context.txt", _LIMIT)
     return content.value.decode("utf-8", "replace").strip() if isinstance(content, Seen) else ""
 
 
@@ -202,7 +202,7 @@ def _read_saved_settings(
     if "/" in name or name in {"", ".", ".."}:
         raise InputError(f"{option}: {name!r} is not a valid context name; `nats context ls` lists all contexts")
     path = _nats_config_folder(environment) / "context" / f"{name}.json"
-    content = read_text(path, _MAX_FILE_BYTES)
+    content = read_text(path, _LIMIT)
     if isinstance(content, Missing):
         raise InputError(f"{option} {name}: {content.why}; `nats context ls` lists all contexts")
     try:

@@ -29,7 +29,7 @@ from symphony_doctor.sources.files.reading import read_file, read_raw, read_text
 from symphony_doctor.sources.node.tokens import token_of
 from symphony_doctor.sources.tls_context import client_context
 
-_MAX_FILE_BYTES = 1024 * 1024
+_LIMIT = 1024 * 1024
 
 
 class Tls(Struct, frozen=True):
@@ -108,7 +108,7 @@ def _cached_context(tls: Tls, _modification_times: tuple[int, ...], *, checks_na
     context.check_hostname = checks_name
     # a CA file that the user has given is the only one to be trusted
     if tls.authority is None:
-        local_files = [read_text(path, _MAX_FILE_BYTES) for path in tls.of_nodes]
+        local_files = [read_text(path, _LIMIT) for path in tls.of_nodes]
         local_contents = [file.value for file in local_files if isinstance(file, Seen)]
         for certificates in (*local_contents, *tls.of_remote_nodes):
             with suppress(OSError, ValueError):  # checks report a file that cannot be used
@@ -164,7 +164,7 @@ def checked_tls(authority: Path | None, certificate: Path | None, key: Path | No
     """Validate the TLS files. Raises ``InputError``, which names ``option`` or the file."""
     given_paths = [path for path in (authority, certificate, key) if path is not None]
     for path in given_paths:
-        content = read_file(path, _MAX_FILE_BYTES)
+        content = read_file(path, _LIMIT)
         if isinstance(content, Missing):
             raise InputError(f"{option}: {content.why}")
         # OpenSSL opens these files itself, so the doctor cannot convert their encoding
@@ -252,7 +252,7 @@ def _callbacks_for_file(path: Path, user: Token | None) -> dict[str, Callable[..
 
 def _read_again(path: Path) -> str:
     """Read a validated file again. Raises ``OSError`` if it is no longer readable."""
-    content = read_text(path, _MAX_FILE_BYTES)
+    content = read_text(path, _LIMIT)
     if isinstance(content, Missing):
         raise OSError(content.why)
     return content.value.decode("utf-8", "replace")

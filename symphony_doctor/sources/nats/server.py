@@ -121,7 +121,7 @@ async def ask(
         _health(transport, server_id, reading.pacer, deadline),
         _read_clients(transport, server_id, reading, deadline),
         # last, because a server handles requests in order, and this one is the slowest
-        _read_jetstream(transport, server_id, reading, deadline, label or f"server {server_id[:8]}"),
+        _current_jetstream(transport, server_id, reading, deadline, label or f"server {server_id[:8]}"),
     )
     if isinstance(server, Seen):
         with_clients = replace(server.value, recent_connections=clients.recent_connections, client_loads=clients.loads)
@@ -143,9 +143,7 @@ async def ask(
     )
 
 
-async def _health(
-    transport: MonitoringTransport, server_id: str, pacer: Pacer, deadline: Deadline
-) -> Evidence[Health]:
+async def _health(transport: MonitoringTransport, server_id: str, pacer: Pacer, deadline: Deadline) -> Evidence[Health]:
     """Request HEALTHZ. A busy server can respond without having run its check; then ask again, a few times."""
     for _ in range(_MAX_HEALTH_CHECKS):
         async with pacer.round("HEALTHZ"):
@@ -265,7 +263,7 @@ async def _read_raft_logs(
     return tuple(largest_first[:MAX_LOGS])
 
 
-async def _read_jetstream(
+async def _current_jetstream(
     transport: MonitoringTransport, server_id: str, reading: Reading, deadline: Deadline, label: str
 ) -> Evidence[JetStream]:
     """Return the JetStream state of a server, with its streams and consumers.
