@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from symphony_doctor.api import (
     Cluster,
     EvidenceEntry,
@@ -32,6 +34,17 @@ from ..common.wording import listing, verb
 from ..remedies.commands import edit
 
 _Address = tuple[str, int | None]
+"""A host, and its port if that is known."""
+
+_OWN_ADDRESS = "the node's own address"
+"""The expected value in the evidence if the doctor does not know the right address."""
+
+
+class _AdvertisedAddress(NamedTuple):
+    """An address that a node advertises, as it is written, and where the doctor has seen it."""
+
+    text: str
+    where: str
 
 
 @check(
@@ -58,97 +71,135 @@ def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the greeting of each server (`nc HOST PORT`) lists the addresses of all nodes in connect_urls.
     """
     yield from require(cluster, lambda node: node.configured("client_advertise", "cluster.advertise"))
-    owners = {node.name: _client_addresses(cluster, node) for node in cluster.nodes}
-    found: dict[tuple[str, str], list[EvidenceEntry]] = {}
+    yield from _check_client_addresses(cluster)
+    yield from _check_route_addresses(cluster)
+
+
+def _check_client_addresses(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for each client address that belongs to exactly one node, and that other nodes advertise."""
+    addresses_by_node = {node.name: _client_addresses(cluster, node) for node in cluster.nodes}
+    evidence_by_owner_and_address: dict[tuple[str, str], list[EvidenceEntry]] = {}
     for node in cluster.nodes:
-        advertised = _advertised(node)
+        advertised = _advertised_client_address(node)
         if advertised is None:
             continue
-        text, where = advertised
-        address = _split(text, _client_port(node))
-        others = [name for name, own in owners.items() if address in own]
-        others = others or [each.name for each in cluster.nodes if _interface(each) == address]
-        if len(others) == 1 and others[0] != node.name:
-            expected = next((format_address(host, port) for host, port in owners[node.name] if port), _OWN)
-            found.setdefault((others[0], text), []).append(EvidenceEntry(node.name, where, expected, text))
-    for (other, text), entries in sorted(found.items()):
-        nodes = tuple(entry.source for entry in entries)
-        yield node_finding(
-            title=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} the client address of {other}",
-            detail=f"It is {text}. If {other} fails, clients that have received it may be unable to reconnect.",
-            subject=Subject("setting", "nats.config/client_advertise"),
-            evidence=entries,
-            remedies=_advertise_own("client_advertise", entries),
-        )
-    yield from _same_route_address(cluster)
+        address = _parse_address(advertised.text, _client_port(node))
+        owners = _owners_of(cluster, address, addresses_by_node)
+        belongs_to_another_node = len(owners) == 1 and owners[0] != node.name
+        if belongs_to_another_node:
+            right_addresses = (format_address(host, port) for host, port in addresses_by_node[node.name] if port)
+            expected = next(right_addresses, _OWN_ADDRESS)
+            entry = EvidenceEntry(node.name, advertised.where, expected, advertised.text)
+            evidence_by_owner_and_address.setdefault((owners[0], advertised.text), []).append(entry)
+    for (owner, address_text), entries in sorted(evidence_by_owner_and_address.items()):
+        yield _foreign_client_address_finding(owner, address_text, entries)
 
 
-def _same_route_address(cluster: Cluster) -> Iterator[Finding]:
-    by_address: dict[_Address, list[EvidenceEntry]] = {}
-    for node in cluster.nodes:
-        block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
-        if block is not None and block.advertise is not None:
-            address = _split(block.advertise.value, block.listen.port if block.listen else None)
-            own = f"{block.listen.host}:{block.listen.port}" if block.listen and block.listen.host else _OWN
-            entry = EvidenceEntry(node.name, block.advertise.where, own, block.advertise.value)
-            by_address.setdefault(address, []).append(entry)
-    for _, entries in sorted(by_address.items(), key=lambda item: item[1][0].source):
-        # the node whose own address it is has the right one
-        wrong = [entry for entry in entries if entry.expected != entry.actual]
-        if len(entries) > 1 and wrong:
-            everyone = listing([entry.source for entry in entries])
-            yield node_finding(
-                title=f"{everyone} advertise the same route address: {entries[0].actual}",
-                detail="With this cluster.advertise, a server that learns of them from a peer will reach only one.",
-                subject=Subject("setting", "nats.config/cluster.advertise"),
-                evidence=wrong,
-                remedies=_advertise_own("cluster.advertise", wrong),
-            )
+def _owners_of(cluster: Cluster, address: _Address, addresses_by_node: dict[str, tuple[_Address, ...]]) -> list[str]:
+    """Return the names of the nodes that have a client address, or else of those that advertise it by default."""
+    owners = [name for name, addresses in addresses_by_node.items() if address in addresses]
+    return owners or [node.name for node in cluster.nodes if _default_advertised_address(node) == address]
 
 
-_OWN = "the node's own address"
-
-
-def _advertise_own(key: str, entries: list[EvidenceEntry]) -> Remedy:
-    changes = {
-        entry.source: (SettingChange(key) if entry.expected == _OWN else SettingChange(key, "set", entry.expected),)
-        for entry in entries
-    }
-    advertised = [f"{entry.expected} on {entry.source}" for entry in entries if entry.expected != _OWN]
-    return edit(
-        "nats.config",
-        changes,
-        f"set {key} to the node's own address" + (f" ({', '.join(advertised)})" if advertised else ""),
-        setting=changes,
-        is_choice=False,
+def _foreign_client_address_finding(owner: str, address: str, entries: list[EvidenceEntry]) -> Finding:
+    """Return the finding for the nodes in ``entries``, which advertise the client address of the node ``owner``."""
+    nodes = tuple(entry.source for entry in entries)
+    return node_finding(
+        title=f"{listing(nodes)} {verb(len(nodes), 'advertises', 'advertise')} the client address of {owner}",
+        detail=f"It is {address}. If {owner} fails, clients that have received it may be unable to reconnect.",
+        subject=Subject("setting", "nats.config/client_advertise"),
+        evidence=entries,
+        remedies=_advertise_own_address_remedy("client_advertise", entries),
     )
 
 
-def _advertised(node: Node) -> tuple[str, str] | None:
-    """Return the client address that a node advertises, and where that is seen: the server's own word comes first."""
+def _check_route_addresses(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for each address that several nodes have in cluster.advertise."""
+    groups = _route_evidence_by_address(cluster).values()
+    for entries in sorted(groups, key=lambda group: group[0].source):
+        # the node that listens on the address is right to advertise it
+        wrong_entries = [entry for entry in entries if entry.expected != entry.actual]
+        is_shared = len(entries) > 1
+        if is_shared and wrong_entries:
+            names = listing([entry.source for entry in entries])
+            yield node_finding(
+                title=f"{names} advertise the same route address: {entries[0].actual}",
+                detail="With this cluster.advertise, a server that learns of them from a peer will reach only one.",
+                subject=Subject("setting", "nats.config/cluster.advertise"),
+                evidence=wrong_entries,
+                remedies=_advertise_own_address_remedy("cluster.advertise", wrong_entries),
+            )
+
+
+def _route_evidence_by_address(cluster: Cluster) -> dict[_Address, list[EvidenceEntry]]:
+    """Group the nodes that set cluster.advertise by that address. Each entry expects the node's listen address."""
+    by_address: dict[_Address, list[EvidenceEntry]] = {}
+    for node in cluster.nodes:
+        block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
+        if block is None or block.advertise is None:
+            continue
+        default_port = block.listen.port if block.listen else None
+        address = _parse_address(block.advertise.value, default_port)
+        expected = f"{block.listen.host}:{block.listen.port}" if block.listen and block.listen.host else _OWN_ADDRESS
+        entry = EvidenceEntry(node.name, block.advertise.where, expected, block.advertise.value)
+        by_address.setdefault(address, []).append(entry)
+    return by_address
+
+
+def _advertise_own_address_remedy(key: str, entries: list[EvidenceEntry]) -> Remedy:
+    """Return the remedy that sets ``key`` on the node of each entry to the address that the entry expects.
+
+    Where the doctor does not know that address, the operator must enter it.
+    """
+    changes: dict[str, tuple[SettingChange]] = {}
+    known_addresses = []
+    for entry in entries:
+        if entry.expected == _OWN_ADDRESS:
+            changes[entry.source] = (SettingChange(key),)
+        else:
+            changes[entry.source] = (SettingChange(key, "set", entry.expected),)
+            known_addresses.append(f"{entry.expected} on {entry.source}")
+    description = f"set {key} to the node's own address"
+    if known_addresses:
+        description += f" ({', '.join(known_addresses)})"
+    return edit("nats.config", changes, description, setting=changes, is_choice=False)
+
+
+def _advertised_client_address(node: Node) -> _AdvertisedAddress | None:
+    """Return the client address that a node advertises, or ``None``. The server's greeting outranks nats.config."""
     if isinstance(node.greeting, Seen):
         # a server lists its own address before those of the others, and none where it is not to advertise any
         urls = node.greeting.value.connect_urls
-        return (urls[0], "connect_urls") if urls else None
+        return _AdvertisedAddress(urls[0], "connect_urls") if urls else None
     setting = setting_of(node, "client_advertise")
-    return (setting.shown, setting.where) if setting is not None and not setting.secret else None
+    if setting is None or setting.secret:
+        return None
+    return _AdvertisedAddress(setting.shown, setting.where)
 
 
-def _interface(node: Node) -> _Address | None:
-    """Return the address that a server advertises without the setting: that of its own interface."""
+def _default_advertised_address(node: Node) -> _Address | None:
+    """Return what a server advertises if it is known to lack client_advertise: the address of its own interface."""
     config = node.configured("client_advertise")
-    own = _advertised(node)
-    is_default = isinstance(config, Seen) and setting_of(node, "client_advertise") is None
-    return _split(own[0], _client_port(node)) if is_default and own is not None else None
+    advertised = _advertised_client_address(node)
+    lacks_setting = isinstance(config, Seen) and setting_of(node, "client_advertise") is None
+    if not lacks_setting or advertised is None:
+        return None
+    return _parse_address(advertised.text, _client_port(node))
 
 
 def _client_port(node: Node) -> int | None:
-    """Return the client port of a node. VARZ comes last: it has the port that the server advertises."""
+    """Return the client port of a node: from nats.config, or the URL at which the doctor reached it, or VARZ.
+
+    VARZ comes last, because it has the port that the server advertises.
+    """
     listen = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
     if listen is not None:
         return listen.port
-    reached = _split(node.client_url, None)[1] if node.client_url is not None else None
-    return reached or (node.server.value.client_port if isinstance(node.server, Seen) else None)
+    if node.client_url is not None:
+        _, reached_port = _parse_address(node.client_url, None)
+        if reached_port:
+            return reached_port
+    return node.server.value.client_port if isinstance(node.server, Seen) else None
 
 
 def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
@@ -158,12 +209,17 @@ def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
     VARZ, which is the one that the server advertises.
     """
     port = _client_port(node)
-    hosts: list[str | None] = [_split(each, None)[0] for each in route_addresses(cluster, node.name)]
-    if isinstance(node.nats_config, Seen):
-        listen = node.nats_config.value.client
-        hosts.append(listen.host if listen is not None else None)
-    return tuple(dict.fromkeys((host.lower(), port) for host in hosts if host and host not in ALL_INTERFACES and port))
+    hosts: list[str | None] = []
+    for route_address in route_addresses(cluster, node.name):
+        route_host, _ = _parse_address(route_address, None)
+        hosts.append(route_host)
+    if isinstance(node.nats_config, Seen) and node.nats_config.value.client is not None:
+        hosts.append(node.nats_config.value.client.host)
+    if not port:
+        return ()
+    specific_hosts = [host.lower() for host in hosts if host and host not in ALL_INTERFACES]
+    return tuple((host, port) for host in dict.fromkeys(specific_hosts))
 
 
-def _split(text: str, default: int | None) -> _Address:
-    return host_port(text, default) or (text.lower(), default)
+def _parse_address(text: str, default_port: int | None) -> _Address:
+    return host_port(text, default_port) or (text.lower(), default_port)

@@ -75,19 +75,19 @@ from ..remedies.unloaded_edits import load_or_revert
 from .deliberate import first_lacking
 from .symphony_not_loaded import symphony_not_loaded
 
-_PLACE = re.compile(r"(?::\d+){1,2}$")
+_LINE_AND_COLUMN = re.compile(r"(?::\d+){1,2}$")
 """Line and column behind the path of a file."""
 
-_ENCODING = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$|a byte order mark(?! of))")
+_ENCODING_ERROR = re.compile(r"(?P<path>.+?):1:1: .*?(?:(?P<wide>UTF-(?:16|32))$|a byte order mark(?! of))")
 """How the parsers report a file that is not plain UTF-8."""
 
-_LACKING = frozenset(
+_STATES_OF_FAILED_READ = frozenset(
     {State.NOT_ASKED, State.DENIED, State.TIMED_OUT, State.UNREACHABLE, State.INTERRUPTED, State.CONTRADICTORY}
 )
 _WIZARD = "Symphony shows the setup wizard when it starts without them"
 _NO_WIZARD = "Do not run the wizard there, because it would create a second identity."
 
-_NOT_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
+_REASONS_NOT_TO_READ = frozenset({Reason.LINK_NOT_FOLLOWED, Reason.ONLY_DATA})
 
 
 @check(
@@ -123,92 +123,110 @@ def config_unreadable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     for node in cluster.nodes:
         # a directory with neither file is that of a new machine
-        if is_absent(node.symphony_config) and is_absent(node.nats_config) and (source := _with_identity(cluster)):
-            yield _without_files(cluster, node, source)
-            continue
-        for name, evidence in (("symphony.config", node.symphony_config), ("nats.config", node.nats_config)):
-            if isinstance(evidence, Missing) and _is_unknown(evidence):
-                yield Gap(node.name, evidence)
-            elif isinstance(evidence, Missing):
-                yield _unreadable(node, name, evidence.where, evidence.why)
-            elif isinstance(evidence.value, NatsConfig) and (first := first_problem(node, evidence.value)):
-                # the message on a missing include has its place already
-                message = first.message.removeprefix(f"{first.where}: ")
-                lacking = _lacking_settings(cluster, node)
-                found = _unreadable(node, name, first.where, f"{first.where}: {message}", is_parsed=True, lacks=lacking)
-                yield replace(found, subject=_subject(node, first)) if first.key else found
-            elif name == "nats.config" and node.is_down and (missing := missing_certificates(node)):
-                text = f"The certificate file {missing[0]} does not exist"
-                yield _unreadable(node, name, evidence.where, text, is_parsed=True)
-            elif isinstance(evidence.value, NatsConfig) and evidence.value.unknown and not node.is_up:
-                # a server that runs has accepted the value
-                yield Gap(node.name, evidence.value.unresolved)
+        has_neither_file = is_absent(node.symphony_config) and is_absent(node.nats_config)
+        if has_neither_file and (source := _first_node_with_identity(cluster)):
+            yield _no_files_finding(cluster, node, source)
+        else:
+            yield from _check_file(cluster, node, "symphony.config", node.symphony_config)
+            yield from _check_file(cluster, node, "nats.config", node.nats_config)
+
+
+def _check_file(
+    cluster: Cluster, node: Node, name: str, evidence: Seen[SymphonyConfig] | Seen[NatsConfig] | Missing
+) -> Iterator[Finding | Gap]:
+    """Yield the first reason why the file ``name`` keeps a node from starting, or a gap if that is unknown."""
+    if isinstance(evidence, Missing):
+        if _is_unreadable_only_for_doctor(evidence):
+            yield Gap(node.name, evidence)
+        else:
+            yield _unusable_file_finding(node, name, evidence.where, evidence.why)
+        return
+    config = evidence.value
+    if not isinstance(config, NatsConfig):
+        return  # symphony.config only needs to be parsed
+    if problem := first_problem(node, config):
+        yield _invalid_setting_finding(cluster, node, problem)
+    elif node.is_down and (absent_files := missing_certificates(node)):
+        reason = f"The certificate file {absent_files[0]} does not exist"
+        yield _unusable_file_finding(node, name, evidence.where, reason, is_parsed=True)
+    elif config.unknown and not node.is_up:
+        # the doctor cannot resolve a value, and only a running server would prove that it is valid
+        yield Gap(node.name, config.unresolved)
+
+
+def _invalid_setting_finding(cluster: Cluster, node: Node, problem: ConfigProblem) -> Finding:
+    """Return the finding for a nats.config that can be parsed, but that the server refuses at its start."""
+    # the message on a missing include has its place already
+    message = problem.message.removeprefix(f"{problem.where}: ")
+    reason = f"{problem.where}: {message}"
+    lacking = _lacking_settings(cluster, node)
+    finding = _unusable_file_finding(node, "nats.config", problem.where, reason, is_parsed=True, lacks=lacking)
+    return replace(finding, subject=_subject_of_setting(node, problem)) if problem.key else finding
 
 
 def _lacking_settings(cluster: Cluster, node: Node) -> str:
-    """List the settings that all intact peers have and a nats.config lacks. Its error may only follow from that."""
-    models = [{setting.path[:2] for setting in model.settings} for _, model in nats_models(cluster, node)]
-    if not models:
+    """Name the settings that the node's nats.config lacks although every peer with an intact file has them.
+
+    The error in the file may only be a consequence of these. Return a list in words, which is empty if nothing lacks.
+    """
+    paths_of_peers = []
+    for _, peer_config in nats_models(cluster, node):
+        # only the top level, and the keys directly inside a block
+        paths_of_peers.append({setting.path[:2] for setting in peer_config.settings})
+    if not paths_of_peers:
         return ""
     config = node.nats_config.get()
-    own = {setting.path for setting in config.settings}
-    paths = {first_lacking(path, own) for path in set.intersection(*models)}
-    keys = sorted(".".join(path) for path in paths if path and not path[-1].isdecimal())
-    return listing((key for key in keys if config.lacking(key) is None), most=3)
+    present_paths = {setting.path for setting in config.settings}
+    absent_paths = {first_lacking(path, present_paths) for path in set.intersection(*paths_of_peers)}
+    # a path that ends with a number is an item of a list
+    absent_keys = sorted(".".join(path) for path in absent_paths if path and not path[-1].isdecimal())
+    # a key whose value the doctor cannot resolve may be there after all
+    certainly_absent = (key for key in absent_keys if config.lacking(key) is None)
+    return listing(certainly_absent, most=3)
 
 
-def _is_unknown(evidence: Missing) -> bool:
+def _is_unreadable_only_for_doctor(evidence: Missing) -> bool:
     """Tell whether only the doctor cannot read a file. The server may have a permission that the doctor lacks."""
-    return evidence.state in _LACKING or evidence.reason in _NOT_READ
+    return evidence.state in _STATES_OF_FAILED_READ or evidence.reason in _REASONS_NOT_TO_READ
 
 
-def _subject(node: Node, problem: ConfigProblem) -> Subject:
+def _subject_of_setting(node: Node, problem: ConfigProblem) -> Subject:
     """Return the subject of the check that compares this setting between nodes."""
     return Subject("node", node.name) if problem.key == "server_name" else Subject("cluster", problem.key)
 
 
-def _with_identity(cluster: Cluster) -> str | None:
-    return next((each.name for each in cluster.nodes if _has_identity(each.symphony_config, each.nats_config)), None)
+def _first_node_with_identity(cluster: Cluster) -> str | None:
+    """Return the name of the first node whose files contain an identity, or ``None`` if no node is set up."""
+    return next((node.name for node in cluster.nodes if _has_identity(node.symphony_config, node.nats_config)), None)
 
 
-def _without_files(cluster: Cluster, node: Node, source: str) -> Finding:
-    """Report a node that has neither file: both are copied at once."""
+def _no_files_finding(cluster: Cluster, node: Node, source: str) -> Finding:
+    """Return one finding for a node that lacks both files, with a remedy that copies both from the node ``source``."""
     files = {"symphony.config": node.symphony_config, "nats.config": node.nats_config}
-    symphony, nats = (
-        _unreadable(node, name, evidence.where, evidence.why)
+    symphony_finding, nats_finding = (
+        _unusable_file_finding(node, name, evidence.where, evidence.why)
         for name, evidence in files.items()
         if isinstance(evidence, Missing)
     )
-    copy = _copy(source, node.name)
+    copy_files = replace(_copy_files_remedy(source, node.name), condition=f"the machine of {node.name} is new")
     return replace(
-        nats,
+        nats_finding,
         title=f"{node.name} has neither symphony.config nor nats.config",
         detail=f"{_WIZARD}. {_NO_WIZARD}",
-        evidence=(*symphony.evidence, *nats.evidence),
-        remedies=(*replace_machines(cluster), replace(copy, condition=f"the machine of {node.name} is new")),
+        evidence=(*symphony_finding.evidence, *nats_finding.evidence),
+        remedies=(*replace_machines(cluster), copy_files),
     )
 
 
-def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool = False, lacks: str = "") -> Finding:
-    # the shell's own words for looking at the file, as the doctor cannot know which of the reasons it is
-    path = path_argument(_PLACE.sub("", where) or name)
-    place = _PLACE.search(where)
-    # an included file is opened by its own path
-    file = name if path.endswith(f"/{name}") else path
-    if (saved := _ENCODING.match(why)) is not None:
-        path = path_argument(saved["path"])
-        remedy = _recode(node, name, path, saved["wide"])
-    elif place is not None:
-        line = place[0].split(":")[1]
-        change = f"check line {line}, restore {lacks} as on the other nodes" if lacks else f"correct line {line}"
-        remedy = edit(file, (node.name,), change, setting=SettingChange("", line=int(line)))
-    else:
-        evidence = node.nats_config if name == "nats.config" else node.symphony_config
-        title = f"Check {name} on {node.name}, and correct its contents or permissions"
-        if isinstance(evidence, Missing) and is_unusable(evidence):
-            title = f"Restore {name} on {node.name} from a backup or from your deployment"
-        # the rebuild from the peers comes before this, wherever it is possible
-        remedy = Remedy(title, on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))), is_last_resort=True)
+def _unusable_file_finding(
+    node: Node, name: str, where: str, why: str, *, is_parsed: bool = False, lacks: str = ""
+) -> Finding:
+    """Return the finding that a node cannot start with its file ``name``, because of the error ``why`` at ``where``.
+
+    ``is_parsed`` means that the syntax is valid, and a value is wrong. ``lacks`` names the settings that only the
+    other nodes have.
+    """
+    remedy = _correct_file_remedy(node, name, where, why, lacks)
     return node_finding(
         title=f"{node.name} cannot start with its {name}" if is_parsed else f"Cannot read {name} on {node.name}",
         detail=f"It lacks {lacks}, which the other nodes have. {why}." if lacks else f"{why}.",
@@ -218,8 +236,41 @@ def _unreadable(node: Node, name: str, where: str, why: str, *, is_parsed: bool 
     )
 
 
-def _recode(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
-    file = name if path.endswith(f"/{name}") else path
+def _correct_file_remedy(node: Node, name: str, where: str, why: str, lacks: str) -> Remedy:
+    """Return the most specific remedy for the error ``why`` in a file.
+
+    That is to change the encoding, or else to correct the line that ``where`` names, or else to inspect the file.
+    """
+    if (encoding_error := _ENCODING_ERROR.match(why)) is not None:
+        return _encoding_remedy(node, name, path_argument(encoding_error["path"]), encoding_error["wide"])
+    path = path_argument(_LINE_AND_COLUMN.sub("", where) or name)
+    position = _LINE_AND_COLUMN.search(where)
+    if position is None:
+        return _inspect_file_remedy(node, name, path)
+    line = position.group().split(":")[1]
+    change = f"check line {line}, restore {lacks} as on the other nodes" if lacks else f"correct line {line}"
+    return edit(_file_to_edit(name, path), (node.name,), change, setting=SettingChange("", line=int(line)))
+
+
+def _file_to_edit(name: str, path: str) -> str:
+    """Return the plain ``name`` if ``path`` is that file. An included file is opened by its own path."""
+    return name if path.endswith(f"/{name}") else path
+
+
+def _inspect_file_remedy(node: Node, name: str, path: str) -> Remedy:
+    """Return the remedy that lists a file with ``ls -l``, for an error whose cause the doctor cannot know."""
+    evidence = node.nats_config if name == "nats.config" else node.symphony_config
+    if isinstance(evidence, Missing) and is_unusable(evidence):
+        title = f"Restore {name} on {node.name} from a backup or from your deployment"
+    else:
+        title = f"Check {name} on {node.name}, and correct its contents or permissions"
+    # the rebuild from the peers comes before this, wherever it is possible
+    return Remedy(title, on_each((node.name,), Inspect(("ls", "-l", NodePath(path)))), is_last_resort=True)
+
+
+def _encoding_remedy(node: Node, name: str, path: str, encoding: str | None) -> Remedy:
+    """Return the remedy that makes a file plain UTF-8. ``encoding`` is ``None`` for UTF-8 with a byte order mark."""
+    file = _file_to_edit(name, path)
     if encoding is not None:
         return edit(file, (node.name,), f"convert it from {encoding} to UTF-8 without a byte order mark")
     return Remedy(
@@ -254,53 +305,65 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists the node.
     """
-    values = yield from require(cluster, lambda node: node.jetstream_enabled)
+    enabled_by_node = yield from require(cluster, lambda node: node.jetstream_enabled)
     for node in cluster.nodes:
-        seen = values.get(node.name)
-        if seen is None or seen.value:
-            continue
+        enabled = enabled_by_node.get(node.name)
+        if enabled is None or enabled.value:
+            continue  # JetStream is on, or the gap is reported already
         block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
-        configured = block is not None and block.enabled
-        if block is None and effective.option_for(node, "jetstream.enabled") and effective.was_reloaded(node):
-            yield _off_after_reload(node, seen.where)
-            continue
-        if configured and node.is_up and is_written_since_start(cluster, node, "nats.config"):
-            yield _off_before_edit(node, seen.where)
-            continue
-        by_itself = configured and node.is_up
-        still_on = not configured and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
-        yield node_finding(
-            title=f"JetStream is off {'in nats.config ' if still_on else ''}on {node.name}",
-            detail=(
-                f"nats.config enables JetStream, but the server of {node.name} disabled it."
-                if by_itself
-                else f"nats.config disables JetStream. The server of {node.name} still runs it until its next start."
-                if still_on
-                else f"Without JetStream, {node.name} cannot serve stream replicas or vote for the quorum."
-            ),
-            evidence=EvidenceEntry(node.name, seen.where, "JetStream on", "JetStream off"),
-            remedies=(
-                (
-                    Remedy(
-                        f"Find the cause on {node.name}, which is usually a full or read-only disk",
-                        on_each(
-                            (node.name,),
-                            Inspect(("df", "-h"), is_inside=True),
-                            ReadLog(grep=("-i", "DISABLED")),
-                        ),
-                    ),
-                    restart((node.name,), "that enables JetStream", condition="you have removed the cause"),
-                )
-                if by_itself
-                else _enable(node, _with_jetstream(cluster, values))
-            ),
-        )
+        is_on_in_file = block is not None and block.enabled
+        is_only_on_command_line = block is None and effective.option_for(node, "jetstream.enabled")
+        server_contradicts_file = is_on_in_file and node.is_up
+        if is_only_on_command_line and effective.was_reloaded(node):
+            yield _off_after_reload_finding(node, enabled.where)
+        elif server_contradicts_file and is_written_since_start(cluster, node, "nats.config"):
+            yield _enabled_after_start_finding(node, enabled.where)
+        elif server_contradicts_file:
+            yield _disabled_by_server_finding(node, enabled.where)
+        else:
+            model = _first_node_with_jetstream(cluster, enabled_by_node)
+            yield _jetstream_off_finding(node, enabled.where, model, is_on_in_file=is_on_in_file)
 
 
-def _off_after_reload(node: Node, where: str) -> Finding:
-    """Report a server that has JetStream only from its command line: a reload can forget that option."""
-    store = effective.option_for(node, "jetstream.store_dir")
-    directory = store.value if store else "the present directory of its data"
+def _disabled_by_server_finding(node: Node, where: str) -> Finding:
+    """Return the finding for a server that turned JetStream off by itself, usually because of its disk."""
+    find_cause = Remedy(
+        f"Find the cause on {node.name}, which is usually a full or read-only disk",
+        on_each((node.name,), Inspect(("df", "-h"), is_inside=True), ReadLog(grep=("-i", "DISABLED"))),
+    )
+    restart_node = restart((node.name,), "that enables JetStream", condition="you have removed the cause")
+    return node_finding(
+        title=f"JetStream is off on {node.name}",
+        detail=f"nats.config enables JetStream, but the server of {node.name} disabled it.",
+        evidence=EvidenceEntry(node.name, where, "JetStream on", "JetStream off"),
+        remedies=(find_cause, restart_node),
+    )
+
+
+def _jetstream_off_finding(node: Node, where: str, model: str | None, *, is_on_in_file: bool) -> Finding:
+    """Return the finding for a node that has no JetStream, or that will lose it at its next start.
+
+    ``model`` names a node whose jetstream block the remedy can copy.
+    """
+    server_runs_jetstream = isinstance(node.jetstream, Seen) and node.jetstream.value.enabled
+    if server_runs_jetstream and not is_on_in_file:
+        title = f"JetStream is off in nats.config on {node.name}"
+        detail = f"nats.config disables JetStream. The server of {node.name} still runs it until its next start."
+    else:
+        title = f"JetStream is off on {node.name}"
+        detail = f"Without JetStream, {node.name} cannot serve stream replicas or vote for the quorum."
+    return node_finding(
+        title=title,
+        detail=detail,
+        evidence=EvidenceEntry(node.name, where, "JetStream on", "JetStream off"),
+        remedies=_enable_jetstream_remedy(node, model),
+    )
+
+
+def _off_after_reload_finding(node: Node, where: str) -> Finding:
+    """Return the finding for a server that had JetStream only from its command line, which a reload can forget."""
+    store_option = effective.option_for(node, "jetstream.store_dir")
+    directory = store_option.value if store_option else "the present directory of its data"
     finding = node_finding(
         title=f"JetStream is off on {node.name} after a reload",
         detail="Only its command line enables JetStream. A reload applies nats.config, which has no jetstream block.",
@@ -310,8 +373,8 @@ def _off_after_reload(node: Node, where: str) -> Finding:
     return replace(finding, explains=("AC006",))
 
 
-def _off_before_edit(node: Node, where: str) -> Finding:
-    """Report a server without JetStream whose nats.config enables it, and was written after the start."""
+def _enabled_after_start_finding(node: Node, where: str) -> Finding:
+    """Return the finding for a server that started before its nats.config was edited to enable JetStream."""
     return node_finding(
         title=f"JetStream is off on {node.name}",
         detail="nats.config enables JetStream, but was written after the server started.",
@@ -320,7 +383,8 @@ def _off_before_edit(node: Node, where: str) -> Finding:
     )
 
 
-def _enable(node: Node, model: str | None) -> Remedy:
+def _enable_jetstream_remedy(node: Node, model: str | None) -> Remedy:
+    """Return the remedy that sets jetstream.enabled if the file has that key, or else adds the block of ``model``."""
     key = "jetstream.enabled"
     if setting_of(node, key) is not None:
         return set_key((node.name,), key, "true")
@@ -328,11 +392,11 @@ def _enable(node: Node, model: str | None) -> Remedy:
     return copy_key((node.name,), change, key="jetstream", model=model)
 
 
-def _with_jetstream(cluster: Cluster, enabled: Mapping[str, Seen[bool]]) -> str | None:
-    """Return a node whose nats.config has a jetstream block that is on."""
-    configs = known(cluster, lambda node: node.nats_config)[0]
-    having = {name for name, seen in configs.items() if seen.value.jetstream is not None}
-    return next((name for name, seen in enabled.items() if seen.value and name in having), None)
+def _first_node_with_jetstream(cluster: Cluster, enabled_by_node: Mapping[str, Seen[bool]]) -> str | None:
+    """Return the name of the first node that has JetStream on and a jetstream block in its file, or ``None``."""
+    configs, _ = known(cluster, lambda node: node.nats_config)
+    nodes_with_block = {name for name, config in configs.items() if config.value.jetstream is not None}
+    return next((name for name, enabled in enabled_by_node.items() if enabled.value and name in nodes_with_block), None)
 
 
 @check(
@@ -365,24 +429,27 @@ def setup_incomplete(cluster: Cluster) -> Iterator[Finding | Gap]:
         if gaps := gaps_in(node.name, symphony, nats):
             yield from gaps
             continue
-        if _has_identity(symphony, nats) or (isinstance(symphony, Missing) and isinstance(nats, Missing)):
+        if isinstance(symphony, Missing) and isinstance(nats, Missing):
+            continue  # CF001 reports a node without a usable file
+        if _has_identity(symphony, nats):
             continue
-        lacking = nats.value.lacking("operator") if isinstance(nats, Seen) else None
-        if lacking is not None:
-            yield Gap(node.name, lacking)
-            continue
-        source = _with_identity(cluster)
-        yield node_finding(
-            title=f"{node.name} is not set up: its configuration contains no identity",
-            detail=f"With this symphony.config and nats.config, Symphony starts the setup wizard. {_NO_WIZARD}",
-            evidence=EvidenceEntry(
-                node.name,
-                symphony.where if isinstance(symphony, Seen) else nats.where,
-                "an operator JWT, an account JWT or a seed",
-                "none",
-            ),
-            remedies=_copy(source, node.name) if source is not None else (),
-        )
+        why_operator_is_unknown = nats.value.lacking("operator") if isinstance(nats, Seen) else None
+        if why_operator_is_unknown is not None:
+            yield Gap(node.name, why_operator_is_unknown)
+        else:
+            yield _not_set_up_finding(cluster, node)
+
+
+def _not_set_up_finding(cluster: Cluster, node: Node) -> Finding:
+    """Return the finding for a node without an identity. It has a remedy only if another node is set up."""
+    source = _first_node_with_identity(cluster)
+    where = node.symphony_config.where if isinstance(node.symphony_config, Seen) else node.nats_config.where
+    return node_finding(
+        title=f"{node.name} is not set up: its configuration contains no identity",
+        detail=f"With this symphony.config and nats.config, Symphony starts the setup wizard. {_NO_WIZARD}",
+        evidence=EvidenceEntry(node.name, where, "an operator JWT, an account JWT or a seed", "none"),
+        remedies=_copy_files_remedy(source, node.name) if source is not None else (),
+    )
 
 
 def _has_identity(symphony: Seen[SymphonyConfig] | Missing, nats: Seen[NatsConfig] | Missing) -> bool:
@@ -391,7 +458,7 @@ def _has_identity(symphony: Seen[SymphonyConfig] | Missing, nats: Seen[NatsConfi
     return isinstance(nats, Seen) and bool(nats.value.operators)
 
 
-def _copy(source: str, node: str) -> Remedy:
+def _copy_files_remedy(source: str, node: str) -> Remedy:
     return Remedy(
         f"Copy symphony.config and nats.config from {source} to {node}",
         on_each((node,), CopyConfiguration(source), RESTART),
@@ -446,41 +513,49 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no CF011.
     """
     yield from symphony_not_loaded(cluster)
-    changed: list[Finding] = []
+    changed_file_findings: list[Finding] = []
     for node in cluster.nodes:
         if node.is_down or terminating(node) is not None:
+            continue  # its next start loads the file anyway
+        file_state = effective.file_state(node)
+        if file_state is effective.FileState.LOADED:
             continue
-        state = effective.file_state(node)
-        if state is effective.FileState.LOADED:
-            continue
-        pending = effective.pending_settings(node)
-        entries = (*_digests(node), *(_difference(node, setting) for setting in pending))
-        if refused := _refused_reload(node):
-            yield _with_differences(_not_loaded(cluster, node, refused, entries), pending)
-        elif state is effective.FileState.CHANGED and lacks_store_key(node):
-            yield _lost_key(node.name, entries[0])
-        elif state is effective.FileState.CHANGED or pending:
-            changed.append(_with_differences(_changed_since(cluster, node, entries), pending))
-        elif not entries:
+        has_file_changed = file_state is effective.FileState.CHANGED
+        pending_settings = effective.pending_settings(node)
+        evidence = (*_digest_evidence(node), *(_setting_evidence(node, setting) for setting in pending_settings))
+        if refusal := _refused_reload(node):
+            finding = _refused_reload_finding(cluster, node, refusal, evidence)
+            yield _with_pending_settings(finding, pending_settings)
+        elif has_file_changed and lacks_store_key(node):
+            yield _lost_store_key_finding(node.name, evidence[0])
+        elif has_file_changed or pending_settings:
+            finding = _changed_file_finding(cluster, node, evidence)
+            changed_file_findings.append(_with_pending_settings(finding, pending_settings))
+        elif not evidence:
+            # nothing could be compared
             yield from gaps_in(node.name, node.nats_config, node.server, node.log)
-    yield from _once_for_shared_file(cluster, changed)
+    yield from _merge_findings_of_shared_file(cluster, changed_file_findings)
 
 
-def _once_for_shared_file(cluster: Cluster, findings: list[Finding]) -> Iterator[Finding]:
-    """Yield findings about an edit that is not loaded, with one for all pods that only need to load the same object."""
-    shared: dict[tuple[ObjectKey, str], list[Finding]] = {}
+def _merge_findings_of_shared_file(cluster: Cluster, findings: list[Finding]) -> Iterator[Finding]:
+    """Yield findings about an unloaded nats.config, and merge those of pods that get the file from one object.
+
+    Pods can share a Kubernetes object such as a Secret, so one edit concerns them all. A finding stays as it is if
+    its file does not come from such an object, or if it offers a choice between several remedies.
+    """
+    by_origin_and_detail: dict[tuple[ObjectKey, str], list[Finding]] = {}
     for finding in findings:
         origin = origin_of(node_of(cluster, finding.nodes[0]), "nats.config")
         if origin is None or len(finding.remedies) > 1:
             yield finding
         else:
-            shared.setdefault((origin, finding.detail), []).append(finding)
-    for (origin, _), group in shared.items():
+            by_origin_and_detail.setdefault((origin, finding.detail), []).append(finding)
+    for (origin, _), group in by_origin_and_detail.items():
         names = [finding.nodes[0] for finding in group]
-        pods = f"{listing(names)} {verb(len(names), 'does', 'do')}"
         yield replace(
             group[0],
-            title=f"{pods} not use the present {describe_keys([origin])} yet",
+            title=f"{listing(names)} {verb(len(names), 'does', 'do')} not use the present "
+            f"{describe_keys([origin])} yet",
             subject=Subject("file", f"{origin.name}/nats.config"),
             nodes=tuple(names),
             evidence=tuple(chain.from_iterable(finding.evidence for finding in group)),
@@ -489,22 +564,26 @@ def _once_for_shared_file(cluster: Cluster, findings: list[Finding]) -> Iterator
         )
 
 
-def _digests(node: Node) -> tuple[EvidenceEntry, ...]:
+def _digest_evidence(node: Node) -> tuple[EvidenceEntry, ...]:
     """Return the digests of the file and of the loaded configuration, if both are known."""
-    file = node.nats_config.value.digest if isinstance(node.nats_config, Seen) else ""
-    loaded = node.server.value.config_digest if isinstance(node.server, Seen) else ""
-    if not file or not loaded:
+    file_digest = node.nats_config.value.digest if isinstance(node.nats_config, Seen) else ""
+    loaded_digest = node.server.value.config_digest if isinstance(node.server, Seen) else ""
+    if not file_digest or not loaded_digest:
         return ()
-    return (EvidenceEntry(node.name, node.server.where, f"config_digest {file[:19]}", loaded[:19]),)
+    return (EvidenceEntry(node.name, node.server.where, f"config_digest {file_digest[:19]}", loaded_digest[:19]),)
 
 
-def _difference(node: Node, setting: effective.EffectiveSetting) -> EvidenceEntry:
+def _setting_evidence(node: Node, setting: effective.EffectiveSetting) -> EvidenceEntry:
     running, written = setting.shown
     return EvidenceEntry(node.name, node.server.where, f"{setting.key} {written}", running)
 
 
-def _with_differences(finding: Finding, pending: list[effective.EffectiveSetting]) -> Finding:
-    """Name the values that the server still has from the former file, and claim what follows from them."""
+def _with_pending_settings(finding: Finding, pending: list[effective.EffectiveSetting]) -> Finding:
+    """Add to a finding the values that the server still has from the former file.
+
+    The finding then explains the faults that end when the file is loaded: those of a limit that the file raises, and
+    those of outdated routes.
+    """
     if not pending:
         return finding
     values = listing((f"{setting.key} {' instead of '.join(setting.shown)}" for setting in pending), most=3)
@@ -519,20 +598,27 @@ def _refused_reload(node: Node) -> LogEvent | None:
     return next(events_of((log for log in items_of(node.log) if not log.stopped), LogKind.RELOAD), None)
 
 
-def _changed_since(cluster: Cluster, node: Node, entries: tuple[EvidenceEntry, ...]) -> Finding:
-    block = node.nats_config.get().cluster
-    running = node.route_tls
-    is_changed = block is not None and isinstance(running, Seen) and block.has_tls != running.value
-    first = read_first(cluster, Kind.NATS_CONFIG, "whether TLS is the same there") if is_changed else ()
+def _changed_file_finding(cluster: Cluster, node: Node, evidence: tuple[EvidenceEntry, ...]) -> Finding:
+    """Return the finding for a nats.config that has changed since the server loaded it.
+
+    If the edit turns TLS of the routes on or off, the remedy is first to read the files of the unread nodes.
+    """
+    cluster_block = node.nats_config.get().cluster
+    running_tls = node.route_tls
+    changes_route_tls = (
+        cluster_block is not None and isinstance(running_tls, Seen) and cluster_block.has_tls != running_tls.value
+    )
+    read_others = read_first(cluster, Kind.NATS_CONFIG, "whether TLS is the same there") if changes_route_tls else ()
     return node_finding(
         title=f"The server of {node.name} does not use the present nats.config yet",
         detail="The file has changed since the server loaded it. The change has no effect until Symphony restarts.",
-        evidence=entries,
-        remedies=first or load_or_revert(cluster, node, is_refused=False),
+        evidence=evidence,
+        remedies=read_others or load_or_revert(cluster, node, is_refused=False),
     )
 
 
-def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
+def _lost_store_key_finding(node: str, entry: EvidenceEntry) -> Finding:
+    """Return the error for an edit that has removed the key of an encrypted store from nats.config."""
     change = "set jetstream.key to the former key again"
     return node_finding(
         title=f"{node} cannot start with its present nats.config: jetstream.key is missing",
@@ -543,7 +629,7 @@ def _lost_key(node: str, entry: EvidenceEntry) -> Finding:
     )
 
 
-def _is_corrected(node: Node, refused: LogEvent) -> bool:
+def _was_corrected_since(node: Node, refused: LogEvent) -> bool:
     """Tell whether the files that made a reload fail were repaired since."""
     if not isinstance(node.nats_config, Seen) or cannot_start(node):
         return False
@@ -554,20 +640,24 @@ def _is_corrected(node: Node, refused: LogEvent) -> bool:
     return refused.last_at is not None and (config.written_at or 0.0) > refused.last_at + 1
 
 
-def _not_loaded(cluster: Cluster, node: Node, refused: LogEvent, entries: tuple[EvidenceEntry, ...]) -> Finding:
-    reason = refused.about
-    is_corrected = _is_corrected(node, refused)
+def _refused_reload_finding(
+    cluster: Cluster, node: Node, refusal: LogEvent, evidence: tuple[EvidenceEntry, ...]
+) -> Finding:
+    """Return the finding for a reload that the server refused. The remedy depends on the reason in its log."""
+    reason = refusal.about
+    is_corrected = _was_corrected_since(node, refusal)
+    needs_start_to_load = _NEEDS_START in reason
     remedies: tuple[Remedy, ...]
-    if _NEEDS_START in reason:
+    if needs_start_to_load:
         remedies = load_or_revert(cluster, node, is_refused=not is_corrected)
     elif is_corrected:
         remedies = (restart((node.name,), "its files were corrected since, and it then loads them"),)
     else:
         remedies = (edit("nats.config", (node.name,), "correct the refused setting"),)
+    quoted_reason = f"Reported by the server: {reason}. " if reason else ""
     return node_finding(
         title=f"The server of {node.name} refused to reload nats.config",
-        detail=(f"Reported by the server: {reason}. " if reason else "")
-        + "The former configuration stays in effect until the next start.",
-        evidence=(*entries, EvidenceEntry(node.name, refused.where, "Reloaded server configuration", refused.text)),
+        detail=f"{quoted_reason}The former configuration stays in effect until the next start.",
+        evidence=(*evidence, EvidenceEntry(node.name, refusal.where, "Reloaded server configuration", refusal.text)),
         remedies=remedies,
     )

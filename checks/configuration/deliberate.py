@@ -14,35 +14,42 @@ from ..remedies.directions import as_choice, changed_on_purpose, spread
 EMPTY = frozenset({"", '""', "null", "[]", "{}"})
 
 _KEY_NAME = re.compile(r"salt|pepper|seed|jwt|key|secret|token|pass|cipher|crypt|signing|operator|identity")
-_OF_PROVIDER = frozenset({"oidc", "rbac", "naming"})
+_PROVIDER_GROUPS = frozenset({"oidc", "rbac", "naming"})
 """Groups of symphony.config that are not part of the identity. Their client secrets come from the OIDC provider."""
 
-_OF_ONE_HOST = re.compile(r"storage\..*|resolver\.(?:dir|type)|jetstream(?:\.enabled|\.domain)?|(?:.*\.)?tls(?:\..*)?")
+_HOST_SPECIFIC_KEY = re.compile(
+    r"storage\..*|resolver\.(?:dir|type)|jetstream(?:\.enabled|\.domain)?|(?:.*\.)?tls(?:\..*)?"
+)
 """Settings that need files on each host, or decide where a node finds its data."""
 
 
 def with_directions(
     cluster: Cluster, file: str, finding: Finding, difference: Difference, settings: Settings
 ) -> Finding:
-    """Return the finding with both directions if the odd value may be deliberate, else unchanged."""
+    """Let the operator choose between reverting a differing value and copying it to the other nodes.
+
+    The choice is offered only if an operator may have changed the value on purpose. Otherwise the finding is returned
+    unchanged, with its remedy that reverts the value.
+    """
     if difference.model is None or not difference.path:
+        return finding  # there is no usual value to revert to, or no key to copy
+    usual_nodes = sorted(difference.values.keys() - set(difference.odd))
+    candidates = [name for name in difference.odd if _may_be_chosen(cluster, name, difference.path, settings)]
+    changed_nodes = changed_on_purpose(cluster, file, candidates, usual_nodes)
+    if not changed_nodes:
         return finding
-    usual = sorted(difference.values.keys() - set(difference.odd))
-    candidates = [name for name in difference.odd if _is_free_value(cluster, name, difference.path, settings)]
-    changed = changed_on_purpose(cluster, file, candidates, usual)
-    if not changed:
-        return finding
-    onward: list[Remedy] = []
-    for sources in by_key((difference.values[name][0], name) for name in changed).values():
-        if key := _key_to_spread(file, difference, settings[sources[0]], settings[difference.model]):
-            targets = [
-                name for name, (shown, _) in difference.values.items() if shown != difference.values[sources[0]][0]
-            ]
-            onward.append(spread(cluster, file, key, sources, targets))
-    return as_choice(finding, changed, usual, *onward)
+    value_by_node = {name: shown for name, (shown, _) in difference.values.items()}
+    changed_nodes_by_value = by_key((value_by_node[name], name) for name in changed_nodes)
+    copy_remedies: list[Remedy] = []
+    for new_value, sources in changed_nodes_by_value.items():
+        key = _key_to_spread(file, difference, settings[sources[0]], settings[difference.model])
+        if key:
+            targets = [name for name, value in value_by_node.items() if value != new_value]
+            copy_remedies.append(spread(cluster, file, key, sources, targets))
+    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
 
 
-def _is_free_value(cluster: Cluster, name: str, path: tuple[str, ...], settings: Settings) -> bool:
+def _may_be_chosen(cluster: Cluster, name: str, path: tuple[str, ...], settings: Settings) -> bool:
     """Tell whether a node has a value that an operator may choose: it is not missing, empty, a key or the salt."""
     setting = next((setting for setting in settings[name] if setting.path == path), None)
     return setting is not None and setting.shown.strip() not in EMPTY and not is_key(cluster, name, setting)
@@ -52,34 +59,61 @@ def is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
     """Tell whether a setting of a node is a seed, a JWT, a password or the salt."""
     config = node_of(cluster, name).symphony_config
     if isinstance(config, Seen):
-        places = {seed.where for seed in config.value.seeds} | {token.where for token in config.value.tokens}
-        if setting.where in places:
+        places_of_keys = {seed.where for seed in config.value.seeds} | {token.where for token in config.value.tokens}
+        if setting.where in places_of_keys:
             return True
-    if setting.path[0].lower() in _OF_PROVIDER:
+    group = setting.path[0].lower()
+    if group in _PROVIDER_GROUPS:
         return False
+    is_store_key = setting.path == ("jetstream", "key")
+    is_named_like_key = _KEY_NAME.search(setting.key.lower()) is not None or group == "security"
     # a value that may be shown, such as the lifetime of a token, is not a key
-    is_named = _KEY_NAME.search(setting.key.lower()) is not None or setting.path[0].lower() == "security"
-    return setting.path == ("jetstream", "key") or (setting.secret and is_named)
+    return is_store_key or (setting.secret and is_named_like_key)
 
 
-def _key_to_spread(file: str, difference: Difference, own: tuple[Setting, ...], usual: tuple[Setting, ...]) -> str:
-    """Return the key, list or block that the other nodes would get; empty if they must not get it."""
-    own_paths, usual_paths = ({setting.path for setting in settings} for settings in (own, usual))
-    # a list is copied as a whole
-    path = tuple(takewhile(lambda name: not name.isdecimal(), difference.path))
-    if added := first_lacking(path, usual_paths):
-        path = added
-        siblings = (other for other in usual_paths if other[: len(path) - 1] == path[:-1] and len(other) >= len(path))
-        if file == "symphony.config" and any(first_lacking(other[: len(path)], own_paths) for other in siblings):
+def _key_to_spread(
+    file: str, difference: Difference, changed_settings: tuple[Setting, ...], usual_settings: tuple[Setting, ...]
+) -> str:
+    """Return the dotted name of the key, list or block that the other nodes need to adopt a changed value.
+
+    Return an empty string if it must not be copied: it is misspelt, it is specific to one host, or it would take a
+    secret along.
+    """
+    changed_paths = {setting.path for setting in changed_settings}
+    usual_paths = {setting.path for setting in usual_settings}
+    # a list is copied as a whole, and so is a block that the other nodes lack
+    path = without_list_index(difference.path)
+    if added_path := first_lacking(path, usual_paths):
+        path = added_path
+        if file == "symphony.config" and _lacks_sibling_of(path, changed_paths, usual_paths):
             return ""  # one key is new and one is missing: its name is misspelt
-    copied = [setting for setting in own if setting.path[: len(path)] == path]
-    if any(_OF_ONE_HOST.fullmatch(setting.key.lower()) for setting in copied):
+    copied_settings = [setting for setting in changed_settings if setting.path[: len(path)] == path]
+    if any(_HOST_SPECIFIC_KEY.fullmatch(setting.key.lower()) for setting in copied_settings):
         return ""
-    has_secret = path != difference.path and any(setting.secret for setting in copied)
-    return "" if has_secret and path[0].lower() not in _OF_PROVIDER else ".".join(path)
+    is_list_or_block = path != difference.path
+    takes_secret_along = is_list_or_block and any(setting.secret for setting in copied_settings)
+    if takes_secret_along and path[0].lower() not in _PROVIDER_GROUPS:
+        return ""
+    return ".".join(path)
+
+
+def _lacks_sibling_of(path: tuple[str, ...], paths: set[tuple[str, ...]], usual_paths: set[tuple[str, ...]]) -> bool:
+    """Tell whether a file with the settings ``paths`` lacks a key that the usual file has in the block of ``path``."""
+    depth = len(path)
+    parent = path[:-1]
+    siblings = (other[:depth] for other in usual_paths if len(other) >= depth and other[: depth - 1] == parent)
+    return any(first_lacking(sibling, paths) for sibling in siblings)
+
+
+def without_list_index(path: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the path of the list that contains a setting, or the path itself if the setting is not in a list."""
+    return tuple(takewhile(lambda name: not name.isdecimal(), path))
 
 
 def first_lacking(path: tuple[str, ...], paths: set[tuple[str, ...]]) -> tuple[str, ...]:
     """Return the outermost block or key of a path that a file lacks; empty if it has the key."""
-    starts = (path[: length + 1] for length in range(len(path)))
-    return next((start for start in starts if all(other[: len(start)] != start for other in paths)), ())
+    for length in range(1, len(path) + 1):
+        prefix = path[:length]
+        if all(other[:length] != prefix for other in paths):
+            return prefix
+    return ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import chain
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -32,7 +32,7 @@ from ..common.terminating import require_staying, terminating
 from ..common.unread import if_outvoted
 from ..common.wording import Settings, comparable_secrets, listing
 from ..remedies.commands import edit
-from .deliberate import first_lacking, is_key, with_directions
+from .deliberate import first_lacking, is_key, with_directions, without_list_index
 from .false_majority import is_misspelt, with_true_model
 
 
@@ -65,15 +65,18 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values = yield from require_staying(cluster, lambda node: node.symphony_config)
-    # a group without keys sets nothing: the same as no group
-    settings = {
-        node: tuple(each for each in seen.value.settings if each.shown != "{}") for node, seen in values.items()
-    }
-    settings = yield from comparable_secrets(settings, {node: seen.value.fingerprints for node, seen in values.items()})
-    paths = {node: seen.where for node, seen in values.items()}
+    configs = yield from require_staying(cluster, lambda node: node.symphony_config)
+    settings = {name: _without_empty_groups(config.value.settings) for name, config in configs.items()}
+    fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
+    settings = yield from comparable_secrets(settings, fingerprints)
+    file_paths = {name: config.where for name, config in configs.items()}
     for difference in differences(settings, ignore=lambda path: path == ("network", "uiport")):
-        yield _file_differs(cluster, "symphony.config", difference, paths, settings)
+        yield _file_difference_finding(cluster, "symphony.config", difference, file_paths, settings)
+
+
+def _without_empty_groups(settings: tuple[Setting, ...]) -> tuple[Setting, ...]:
+    """Drop the groups without keys. They set nothing, so they equal an absent group."""
+    return tuple(setting for setting in settings if setting.shown != "{}")
 
 
 # aliases, such as monitor_port and system, are read under the names that stand here
@@ -147,38 +150,58 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
-    values = yield from require_staying(cluster, lambda node: node.nats_config)
-    settings = {node: tuple(map(_comparable, seen.value.settings)) for node, seen in values.items()}
-    settings = yield from comparable_secrets(settings, {node: seen.value.fingerprints for node, seen in values.items()})
-    unknown = {
-        node: tuple(each for each in seen.value.unknown if not _differs_by_right(each.path))
-        for node, seen in values.items()
-    }
-    yield from (Gap(node, values[node].value.unresolved) for node, found in unknown.items() if found)
-    paths = {node: seen.where for node, seen in values.items()}
-    for difference in differences(settings, ignore=_differs_by_right, unknown=unknown):
-        written = {shown for shown, where in difference.values.values() if where}
-        if written == {_DEFAULTS.get(difference.path)}:
-            continue
-        yield _file_differs(cluster, "nats.config", difference, paths, settings)
-    if len(values) < len(cluster.nodes):
-        compared = frozenset(each.path for found in settings.values() for each in found)
-        yield from _running_drift(cluster, compared)
+    configs = yield from require_staying(cluster, lambda node: node.nats_config)
+    settings = {name: tuple(map(_comparable, config.value.settings)) for name, config in configs.items()}
+    fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
+    settings = yield from comparable_secrets(settings, fingerprints)
+
+    # a value that the doctor cannot resolve is neither equal nor different
+    unresolved = {}
+    for name, config in configs.items():
+        unresolved[name] = tuple(
+            setting for setting in config.value.unknown if not _is_exempt_from_comparison(setting.path)
+        )
+        if unresolved[name]:
+            yield Gap(name, config.value.unresolved)
+
+    file_paths = {name: config.where for name, config in configs.items()}
+    for difference in differences(settings, ignore=_is_exempt_from_comparison, unknown=unresolved):
+        if not _only_spells_out_default(difference):
+            yield _file_difference_finding(cluster, "nats.config", difference, file_paths, settings)
+
+    lacks_some_files = len(configs) < len(cluster.nodes)
+    if lacks_some_files:
+        compared_paths = frozenset(setting.path for setting in chain.from_iterable(settings.values()))
+        yield from _running_drift(cluster, compared_paths)
 
 
-def _running_drift(cluster: Cluster, compared: frozenset[tuple[str, ...]]) -> Iterator[Finding]:
-    """Compare the settings that the servers run with, but for those that were compared in files."""
-    running = {
-        node.name: tuple(Setting((key,), shown, node.server.where) for key, shown in node.server.value.settings)
-        for node in cluster.nodes
-        if isinstance(node.server, Seen) and terminating(node) is None
-    }
-    for difference in differences(running, ignore=lambda path: path in compared):
+def _only_spells_out_default(difference: Difference) -> bool:
+    """Tell whether every file that has the key sets it to the server's default, so that all nodes behave alike."""
+    written_values = {shown for shown, where in difference.values.values() if where}
+    return written_values == {_DEFAULTS.get(difference.path)}
+
+
+def _running_drift(cluster: Cluster, compared_paths: frozenset[tuple[str, ...]]) -> Iterator[Finding]:
+    """Yield a finding for each setting in which the running servers differ, according to VARZ.
+
+    The settings in ``compared_paths`` are left out, because they were compared in the files already.
+    """
+    running_settings = {}
+    for node in cluster.nodes:
+        if isinstance(node.server, Seen) and terminating(node) is None:
+            reported = node.server.value.settings
+            running_settings[node.name] = tuple(Setting((key,), shown, node.server.where) for key, shown in reported)
+    for difference in differences(running_settings, ignore=lambda path: path in compared_paths):
         key = difference.key
-        odd = difference.odd
-        change = f"set {key} to {difference.usual}" if difference.model else f"set {key} to one value on all nodes"
-        setting = SettingChange(key, "set", difference.usual) if difference.model else SettingChange(key)
-        yield _differs(cluster, "nats.config", difference, {}, edit("nats.config", odd, change, setting=setting))
+        has_usual_value = bool(difference.model)
+        if has_usual_value:
+            description = f"set {key} to {difference.usual}"
+            change = SettingChange(key, "set", difference.usual)
+        else:
+            description = f"set {key} to one value on all nodes"
+            change = SettingChange(key)
+        remedy = edit("nats.config", difference.odd, description, setting=change)
+        yield _difference_finding(cluster, "nats.config", difference, {}, remedy)
 
 
 _STORE_KEY = ("jetstream", "key")
@@ -186,51 +209,62 @@ _ORIGINS = ("websocket", "allowed_origins")
 
 
 def _comparable(setting: Setting) -> Setting:
-    """Take any certificate or store key of a node for that of another: each may have its own."""
+    """Replace a store key or the path of a certificate by a fixed text, because each node may have its own."""
     if setting.path == _STORE_KEY:
         return replace(setting, shown="a key")
     return replace(setting, shown="a file") if setting.path[-1:] in {("cert_file",), ("key_file",)} else setting
 
 
-def _differs_by_right(path: tuple[str, ...]) -> bool:
-    named = any(name in _PER_NODE or name in _IDENTITY_KEYS for name in path[:1])
-    return named or path in _PER_NODE_INNER or path in _OF_OTHER_CHECKS
+def _is_exempt_from_comparison(path: tuple[str, ...]) -> bool:
+    """Tell whether a setting of nats.config may differ between nodes, or is compared by another check."""
+    is_top_level_exempt = any(name in _PER_NODE or name in _IDENTITY_KEYS for name in path[:1])
+    return is_top_level_exempt or path in _PER_NODE_INNER or path in _OF_OTHER_CHECKS
 
 
-def _file_differs(
-    cluster: Cluster, file: str, by_majority: Difference, paths: Mapping[str, str], settings: Settings
+def _file_difference_finding(
+    cluster: Cluster, file: str, by_majority: Difference, file_paths: Mapping[str, str], settings: Settings
 ) -> Finding:
-    """Return the finding for a difference between files, with the remedy that the evidence supports."""
+    """Return the finding for a setting that differs between the nodes' files, with a remedy that is safe.
+
+    ``by_majority`` takes the value of most nodes for the right one, and the usual remedy copies that value. The
+    exceptions protect seeds and other keys from being lost, and leave deliberate changes to the operator.
+    """
     difference = with_true_model(cluster, file, by_majority)
-    if unjudged := _with_key_of_unknown_identity(cluster, difference, settings):
+    if unread_nodes := _nodes_with_key_of_unknown_identity(cluster, difference, settings):
         remedy = Remedy(
-            f"Let the doctor read nats.config of {listing(unjudged)}",
+            f"Let the doctor read nats.config of {listing(unread_nodes)}",
             (),
             preconditions=("Do not replace this key yet: it may belong to a separate identity",),
         )
-        return _differs(cluster, file, difference, paths, remedy)
-    remedy = _align(file, difference, settings)
-    if difference.model != by_majority.model:
-        # most nodes may have removed the setting on purpose
+        return _difference_finding(cluster, file, difference, file_paths, remedy)
+    remedy = _align_remedy(file, difference, settings)
+    is_majority_overruled = difference.model != by_majority.model
+    if is_majority_overruled:
+        # most nodes may have removed the setting on purpose, so the operator must confirm an automatic repair
         remedy = replace(remedy, is_choice=remedy.action is not None)
-        return replace(_differs(cluster, file, difference, paths, remedy), remedies=(remedy,))
+        finding = _difference_finding(cluster, file, difference, file_paths, remedy)
+        return replace(finding, remedies=(remedy,))
     if is_misspelt(difference, settings):
         # the key with the right name is a finding too, and one plan repairs both
-        return _differs(cluster, file, difference, paths, replace(remedy, is_choice=False))
+        return _difference_finding(cluster, file, difference, file_paths, replace(remedy, is_choice=False))
     if _removes_key(cluster, remedy, settings):
         remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}, and do not remove it", ())
-    return with_directions(cluster, file, _differs(cluster, file, difference, paths, remedy), difference, settings)
+    finding = _difference_finding(cluster, file, difference, file_paths, remedy)
+    return with_directions(cluster, file, finding, difference, settings)
 
 
-def _with_key_of_unknown_identity(cluster: Cluster, difference: Difference, settings: Settings) -> list[str]:
-    """Return the odd nodes whose value is a key, and whose nats.config was not read. An edit by hand keeps no copy."""
+def _nodes_with_key_of_unknown_identity(cluster: Cluster, difference: Difference, settings: Settings) -> list[str]:
+    """Return the deviating nodes whose differing value is a seed or another key, and whose nats.config was not read.
+
+    Such a key may belong to a separate identity, and an edit by hand would keep no copy of it.
+    """
     names = []
     for node in cluster.nodes:
-        config = node.nats_config
-        if node.name not in difference.odd or isinstance(config, Seen) or is_unusable(config):
+        was_read = isinstance(node.nats_config, Seen) or is_unusable(node.nats_config)
+        if node.name not in difference.odd or was_read:
             continue
-        own = (setting for setting in settings.get(node.name, ()) if setting.path == difference.path)
-        if any(is_key(cluster, node.name, setting) for setting in own):
+        differing_settings = (setting for setting in settings.get(node.name, ()) if setting.path == difference.path)
+        if any(is_key(cluster, node.name, setting) for setting in differing_settings):
             names.append(node.name)
     return names
 
@@ -240,59 +274,102 @@ def _removes_key(cluster: Cluster, remedy: Remedy, settings: Settings) -> bool:
     parameters = dict(remedy.parameters)
     if parameters.get("operation") != "unset" or parameters["file"] != "symphony.config":
         return False
-    return any(
-        f"{setting.key}.".startswith(f"{parameters['key']}.") and is_key(cluster, name, setting)
-        for name in parameters["nodes"].split(",")
-        for setting in settings.get(name, ())
-    )
+    for name in parameters["nodes"].split(","):
+        for setting in settings.get(name, ()):
+            # the remedy removes either this very setting, or a group that contains it
+            is_removed = f"{setting.key}.".startswith(f"{parameters['key']}.")
+            if is_removed and is_key(cluster, name, setting):
+                return True
+    return False
 
 
-def _differs(cluster: Cluster, file: str, difference: Difference, paths: Mapping[str, str], remedy: Remedy) -> Finding:
-    key = difference.key
-    odd = difference.odd
-    kind = Kind.SYMPHONY_CONFIG if file == "symphony.config" else Kind.NATS_CONFIG if paths else Kind.SERVER
-    may = "network.uiport" if file == "symphony.config" else "addresses, paths and the cluster block"
+def _difference_finding(
+    cluster: Cluster, file: str, difference: Difference, file_paths: Mapping[str, str], remedy: Remedy
+) -> Finding:
+    """Return the finding for a differing setting, with the value of every node as evidence.
+
+    ``file_paths`` has the path of the file on each node. It is empty if the values come from the running servers. If
+    unread nodes could turn the majority, advice to read them replaces the ``remedy``.
+    """
+    if file == "symphony.config":
+        compared_kind = Kind.SYMPHONY_CONFIG
+        may_differ = "network.uiport"
+    else:
+        compared_kind = Kind.NATS_CONFIG if file_paths else Kind.SERVER
+        may_differ = "addresses, paths and the cluster block"
     return node_finding(
-        title=f"{key} in {file} differs on {listing(odd)}",
-        detail=f"Only {may} may differ between the nodes of a cluster.",
-        subject=Subject("setting", f"{file}/{key}"),
-        nodes=odd,
+        title=f"{difference.key} in {file} differs on {listing(difference.odd)}",
+        detail=f"Only {may_differ} may differ between the nodes of a cluster.",
+        subject=Subject("setting", f"{file}/{difference.key}"),
+        nodes=difference.odd,
         evidence=(
-            EvidenceEntry(node, where or paths[node], difference.usual, shown)
+            EvidenceEntry(node, where or file_paths[node], difference.usual, shown)
             for node, (shown, where) in sorted(difference.values.items())
         ),
-        remedies=if_outvoted(cluster, kind, odd, remedy),
+        remedies=if_outvoted(cluster, compared_kind, difference.odd, remedy),
     )
 
 
-def _align(file: str, difference: Difference, settings: Settings) -> Remedy:
-    key = difference.key
-    odd = difference.odd
-    model = difference.model
+def _align_remedy(file: str, difference: Difference, settings: Settings) -> Remedy:
+    """Return the edit that makes a setting the same on all nodes.
+
+    Usually, the deviating nodes get the value of the model node. The key of the store and the allowed origins are
+    exceptions, because their majority value can do harm.
+    """
     if difference.path == _STORE_KEY:
-        # a server cannot read an encrypted store without its key, but encrypts one when it gets a key
-        encrypted = [node for node, (_, where) in sorted(difference.values.items()) if where]
-        plain = [node for node in difference.values if node not in encrypted]
-        change = f"set {key} to the value of {encrypted[0]} (its store cannot be read without the key)"
-        return edit(file, plain, change, setting=SettingChange(key, "copy", encrypted[0]), is_choice=False)
+        return _add_store_key_remedy(file, difference)
     if difference.path[:2] == _ORIGINS:
         # users whose address is removed can no longer connect
         key = ".".join(_ORIGINS)
         change = f"set {key} to one list that has every address that users open"
         return edit(file, difference.values, change, setting=SettingChange(key))
-    if model is None:
-        return edit(file, odd, f"choose the correct value of {key} for all nodes")
-    usual = {each.path for each in settings[model]}
-    # a list is copied or removed as a whole
-    path = tuple(takewhile(lambda name: not name.isdecimal(), difference.path))
-    if lacking := first_lacking(path, usual):
-        # a part of a block can be worse than none: with half of a tls block no server starts
-        key = ".".join(lacking)
-        change = f"remove {key}" if lacking == path else f"remove the {key} block"
-        return edit(file, odd, change, setting=SettingChange(key, "unset"))
+    if difference.model is None:
+        return edit(file, difference.odd, f"choose the correct value of {difference.key} for all nodes")
+    return _follow_model_remedy(file, difference, difference.model, settings)
+
+
+def _add_store_key_remedy(file: str, difference: Difference) -> Remedy:
+    """Return the edit that copies jetstream.key to the nodes that have none, even if these are the majority.
+
+    A server cannot read an encrypted store without its key, but encrypts a plain store when it gets a key.
+    """
+    key = difference.key
+    encrypted_nodes = [node for node, (_, where) in sorted(difference.values.items()) if where]
+    plain_nodes = [node for node in difference.values if node not in encrypted_nodes]
+    source = encrypted_nodes[0]
+    change = f"set {key} to the value of {source} (its store cannot be read without the key)"
+    return edit(file, plain_nodes, change, setting=SettingChange(key, "copy", source), is_choice=False)
+
+
+def _follow_model_remedy(file: str, difference: Difference, model: str, settings: Settings) -> Remedy:
+    """Return the edit that copies a setting from the node ``model``, or removes it if that node does not have it.
+
+    A list, and a block that one side lacks, is copied or removed as a whole. A part of a block can be worse than none:
+    with half of a tls block, no server starts.
+    """
+    path = without_list_index(difference.path)
+    model_paths = {setting.path for setting in settings[model]}
+    if surplus_path := first_lacking(path, model_paths):
+        key = ".".join(surplus_path)
+        change = f"remove {key}" if surplus_path == path else f"remove the {key} block"
+        return edit(file, difference.odd, change, setting=SettingChange(key, "unset"))
     if file == "nats.config":
-        path = min((first_lacking(path, {each.path for each in settings[node]}) or path for node in odd), key=len)
+        path = _outermost_lacking_path(path, difference.odd, settings)
     key = ".".join(path)
-    setting = SettingChange(key, "copy", model)
-    is_choice = "tls" in path or path != difference.path
-    return edit(file, odd, f"set {key} to the value of {model}", setting=setting, is_choice=is_choice)
+    is_list_or_block = path != difference.path
+    return edit(
+        file,
+        difference.odd,
+        f"set {key} to the value of {model}",
+        setting=SettingChange(key, "copy", model),
+        is_choice="tls" in path or is_list_or_block,
+    )
+
+
+def _outermost_lacking_path(path: tuple[str, ...], nodes: tuple[str, ...], settings: Settings) -> tuple[str, ...]:
+    """Return the outermost block around ``path`` that one of the nodes lacks, or ``path`` itself if none lacks one."""
+    lacking_paths = []
+    for node in nodes:
+        present_paths = {setting.path for setting in settings[node]}
+        lacking_paths.append(first_lacking(path, present_paths) or path)
+    return min(lacking_paths, key=len)

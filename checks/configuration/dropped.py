@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     Cluster,
@@ -95,82 +97,108 @@ def setting_dropped(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no CF019.
     """
     yield from gaps_of(cluster, Kind.NATS_CONFIG)
-    pending: dict[str, dict[str, DroppedSetting]] = {}
-    in_effect: dict[str, dict[str, DroppedSetting]] = {}
-    foreign_files = DataIdentity(cluster).foreign_files
+    # both by key, and then by node
+    lost_at_next_start: dict[str, dict[str, DroppedSetting]] = {}
+    lost_already: dict[str, dict[str, DroppedSetting]] = {}
+    nodes_with_foreign_files = DataIdentity(cluster).foreign_files
     for node in cluster.nodes:
-        separating = {setting.key for setting in separating_settings(cluster, node)}
+        separating_keys = {setting.key for setting in separating_settings(cluster, node)}
         for setting in dropped_settings(cluster, node):
-            is_whole_file = setting.key == setting.file  # CF001 reports that
-            is_of_other_identity = setting.block == "identity" and node.name in foreign_files  # and ID008 this
-            if setting.key not in separating and not is_whole_file and not is_of_other_identity:
-                pending.setdefault(setting.key, {})[node.name] = setting
+            separates_node = setting.key in separating_keys  # CF014 reports that
+            is_whole_file = setting.key == setting.file  # CF001
+            is_of_other_identity = setting.block == "identity" and node.name in nodes_with_foreign_files  # ID008
+            if not (separates_node or is_whole_file or is_of_other_identity):
+                lost_at_next_start.setdefault(setting.key, {})[node.name] = setting
         for setting in lost_at_last_start(node):
-            in_effect.setdefault(setting.key, {})[node.name] = setting
-    for key, settings in in_effect.items():
-        yield _in_effect(cluster, key, settings)
-    for key, settings in pending.items():
-        yield _pending(cluster, key, settings)
+            lost_already.setdefault(setting.key, {})[node.name] = setting
+    for key, settings in lost_already.items():
+        yield _effective_loss_finding(cluster, key, settings)
+    for key, settings in lost_at_next_start.items():
+        yield _pending_loss_finding(cluster, key, settings)
 
 
-def _pending(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
-    first = next(iter(settings.values()))
-    names = listing(settings)
-    if first.block == "network":
-        title = f"Nothing listens on {key} {first.written} of {names}, and symphony.config is newer than the start"
-    elif first.block == "identity":
-        title = f"symphony.config on {names} was written after the start, and has no valid {key}"
-    elif first.is_block:
-        title = f"nats.config on {names} has lost its {key} block, which the running server uses"
-    elif first.written:
-        title = f"{key} was changed from {first.in_use} to {first.written} in nats.config on {names}"
-        if len({(setting.in_use, setting.written) for setting in settings.values()}) > 1:
-            title = f"{key} was changed in nats.config on {names}"
-    else:
-        title = f"{key} was removed from nats.config on {names}; the running server uses it"
+def _pending_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
+    """Return the finding for a setting that running nodes will lose at their next start. ``settings`` are by node.
+
+    It is an error if a value in use was removed, and a warning otherwise.
+    """
+    first_node, first_setting = next(iter(settings.items()))
+    was_removed = first_setting.in_use and not first_setting.written
+    consequence = _CONSEQUENCES[first_setting.block]
     finding = node_finding(
-        title=title,
-        detail=f"Do not restart {names} before you have checked the file. {_CONSEQUENCES[first.block]}",
-        subject=Subject("setting", f"{first.file}/{key}"),
+        title=_pending_loss_title(key, settings),
+        detail=f"Do not restart {listing(settings)} before you have checked the file. {consequence}",
+        subject=Subject("setting", f"{first_setting.file}/{key}"),
         evidence=_evidence(settings),
-        remedies=(_put_back(key, settings), _keep(settings)),
-        severity=Severity.ERROR if first.in_use and not first.written else None,
+        remedies=(_put_back_remedy(key, settings), _keep_edit_remedy(settings)),
+        severity=Severity.ERROR if was_removed else None,
     )
-    finding = _as_cause(cluster, finding, first)
-    return _with_failed_pods(cluster, finding, next(iter(settings))) if first.block == "identity" else finding
+    finding = _as_root_cause(cluster, finding, first_setting)
+    if first_setting.block == "identity":
+        # a pod that has started with this file already may be crashing because of it
+        return _with_failed_pods(cluster, finding, first_node)
+    return finding
 
 
-def _with_failed_pods(cluster: Cluster, finding: Finding, running: str) -> Finding:
-    """Add the pods that share symphony.config with the node ``running``, and crash for no other known reason."""
-    origin = origin_of(cluster.node(running), "symphony.config")
-    failed = []
+def _pending_loss_title(key: str, settings: Mapping[str, DroppedSetting]) -> str:
+    """Describe the edit that has taken ``key`` away from the nodes in ``settings``."""
+    first_setting = next(iter(settings.values()))
+    names = listing(settings)
+    written = first_setting.written
+    if first_setting.block == "network":
+        return f"Nothing listens on {key} {written} of {names}, and symphony.config is newer than the start"
+    if first_setting.block == "identity":
+        return f"symphony.config on {names} was written after the start, and has no valid {key}"
+    if first_setting.is_block:
+        return f"nats.config on {names} has lost its {key} block, which the running server uses"
+    if not written:
+        return f"{key} was removed from nats.config on {names}; the running server uses it"
+    distinct_changes = {(setting.in_use, setting.written) for setting in settings.values()}
+    if len(distinct_changes) > 1:
+        return f"{key} was changed in nats.config on {names}"
+    return f"{key} was changed from {first_setting.in_use} to {written} in nats.config on {names}"
+
+
+def _with_failed_pods(cluster: Cluster, finding: Finding, running_node: str) -> Finding:
+    """Extend a finding to the pods that share symphony.config with ``running_node``, and crash for no known reason.
+
+    If there are such pods, the finding becomes an error, and explains why their servers are absent.
+    """
+    origin = origin_of(cluster.node(running_node), "symphony.config")
+    failed_nodes = []
     for node, pod in pods_of(cluster):
-        has_ended = bool(pod.waiting) and pod.last_exit is not None and not pod.last_exit.out_of_memory
-        if origin and origin_of(node, "symphony.config") == origin and has_ended and fatal_line(node) is None:
-            failed.append(node.name)
-    if not failed:
+        shares_file = origin and origin_of(node, "symphony.config") == origin
+        has_crashed = bool(pod.waiting) and pod.last_exit is not None and not pod.last_exit.out_of_memory
+        if shares_file and has_crashed and fatal_line(node) is None:
+            failed_nodes.append(node.name)
+    if not failed_nodes:
         return finding
     return replace(
         finding,
-        detail=f"{finding.detail} The container of {listing(failed)} has the same file, and keeps ending.",
-        nodes=(*finding.nodes, *failed),
+        detail=f"{finding.detail} The container of {listing(failed_nodes)} has the same file, and keeps ending.",
+        nodes=(*finding.nodes, *failed_nodes),
         severity=Severity.ERROR,
         explains=(*finding.explains, *OF_ABSENT_SERVER),
     )
 
 
-def _in_effect(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
-    first = next(iter(settings.values()))
+def _effective_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
+    """Return the error for a setting that nodes have lost at their last start. ``settings`` are by node.
+
+    The log shows two such losses: the directory of the account JWTs was changed, or the WebSocket port was removed.
+    """
+    first_setting = next(iter(settings.values()))
     names = listing(settings)
     changes = {name: (SettingChange(key, "set", setting.in_use),) for name, setting in settings.items()}
-    if first.written:
-        title = f"{key} was changed from {first.in_use} to {first.written} on {names}"
+    has_new_directory = bool(first_setting.written)
+    if has_new_directory:
+        title = f"{key} was changed from {first_setting.in_use} to {first_setting.written} on {names}"
         detail = "The new directory lacks the JWTs of accounts that have streams."
-        remedy = edit("nats.config", settings, f"set {key} back to {first.in_use}", setting=changes)
+        remedy = edit("nats.config", settings, f"set {key} back to {first_setting.in_use}", setting=changes)
     else:
-        title = f"{names} {verb(len(settings), 'has', 'have')} started without the former {key} {first.in_use}"
+        title = f"{names} {verb(len(settings), 'has', 'have')} started without the former {key} {first_setting.in_use}"
         detail = "Browsers need a WebSocket port, and nats.config no longer has one."
-        remedy = edit("nats.config", settings, f"restore the websocket block, which had port {first.in_use}")
+        remedy = edit("nats.config", settings, f"restore the websocket block, which had port {first_setting.in_use}")
     finding = node_finding(
         title=title,
         detail=detail,
@@ -179,7 +207,7 @@ def _in_effect(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting
         remedies=remedy,
         severity=Severity.ERROR,
     )
-    return _as_cause(cluster, finding, first)
+    return _as_root_cause(cluster, finding, first_setting)
 
 
 def _evidence(settings: Mapping[str, DroppedSetting]) -> Iterator[EvidenceEntry]:
@@ -188,34 +216,50 @@ def _evidence(settings: Mapping[str, DroppedSetting]) -> Iterator[EvidenceEntry]
         yield EvidenceEntry(name, setting.where, expected, setting.written or "not set")
 
 
-def _as_cause(cluster: Cluster, finding: Finding, setting: DroppedSetting) -> Finding:
-    """Put a finding above those of the checks that compare files, unless some node's file may still have the value."""
+def _as_root_cause(cluster: Cluster, finding: Finding, setting: DroppedSetting) -> Finding:
+    """Make a finding the cause of the other findings about the same edit, if every running node has lost the block.
+
+    If the file of some node may still have the value, the finding stays as it is: the checks that compare files can
+    then repair from that file.
+    """
     for node in cluster.nodes:
-        blocks = {lost.block for lost in (*dropped_settings(cluster, node), *lost_at_last_start(node))}
-        if node.is_up and node.directory and setting.block not in blocks:
+        lost_blocks = {lost.block for lost in (*dropped_settings(cluster, node), *lost_at_last_start(node))}
+        may_have_value = node.is_up and node.directory and setting.block not in lost_blocks
+        if may_have_value:
             return finding
     return replace(finding, is_independent=True, explains=_SYMPTOMS[setting.block])
 
 
-def _put_back(key: str, settings: Mapping[str, DroppedSetting]) -> Remedy:
-    """Return the remedy that restores the values in use, without a restart."""
-    first = next(iter(settings.values()))
-    if first.is_block or not first.in_use:
-        what = f"the {key} block" if first.is_block else f"the former {key}"
-        if first.block == "identity":
-            what = f"the former identity, with the {key},"
-        title = f"Restore {what} in {first.file} on {listing(settings)} from an earlier version of the file"
-        steps = tuple(Edit((first.file,), node=name) for name in settings)
-        return Remedy(title, steps, edit=f"restore {what} from an earlier version")
+def _put_back_remedy(key: str, settings: Mapping[str, DroppedSetting]) -> Remedy:
+    """Return the remedy that writes the values in use back into the files. It needs no restart.
+
+    The doctor cannot rebuild a whole block or a value that it does not know. These need an earlier version of the file.
+    """
+    first_setting = next(iter(settings.values()))
+    if first_setting.is_block or not first_setting.in_use:
+        return _restore_earlier_version_remedy(key, first_setting, settings)
     changes = {name: SettingChange(key, "set", setting.in_use) for name, setting in settings.items()}
     edits = tuple(Edit(("nats.config",), change, node=name) for name, change in changes.items())
     values = {setting.in_use for setting in settings.values()}
-    value_words = values.pop() if len(values) == 1 else "the value in use"
-    remedy = Remedy(f"Set {key} back to {value_words} in nats.config on {listing(settings)}", edits)
+    value_text = values.pop() if len(values) == 1 else "the value in use"
+    remedy = Remedy(f"Set {key} back to {value_text} in nats.config on {listing(settings)}", edits)
     return with_action(remedy, is_choice=True)
 
 
-def _keep(settings: Mapping[str, DroppedSetting]) -> Remedy:
+def _restore_earlier_version_remedy(key: str, setting: DroppedSetting, nodes: Collection[str]) -> Remedy:
+    """Return the remedy in which the operator copies a lost setting from an earlier version of the file."""
+    if setting.block == "identity":
+        lost_part = f"the former identity, with the {key},"
+    elif setting.is_block:
+        lost_part = f"the {key} block"
+    else:
+        lost_part = f"the former {key}"
+    title = f"Restore {lost_part} in {setting.file} on {listing(nodes)} from an earlier version of the file"
+    steps = tuple(Edit((setting.file,), node=name) for name in nodes)
+    return Remedy(title, steps, edit=f"restore {lost_part} from an earlier version")
+
+
+def _keep_edit_remedy(settings: Mapping[str, DroppedSetting]) -> Remedy:
     """Return the alternative for an intended edit. It has no command to paste, because it can cut off all clients."""
     title = f"Prepare the clients of {listing(settings)}, and load the edit with the `restart` command"
     return Remedy(title, (), is_alternative=True, condition="the edit is intended")

@@ -1,4 +1,4 @@
-"""Majorities that are no model: a lost or garbled setting, or a file with which no server starts."""
+"""Majorities whose value must not be copied: a lost or garbled setting, or a file with which no server starts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from symphony_doctor.internal_api import node_of, tls_protections, valid_key_pat
 from ..common.wording import Settings
 from .deliberate import EMPTY, first_lacking
 
-_SIMILAR = 0.75
+_MIN_SIMILARITY = 0.75
 
 
 def are_all_newer(cluster: Cluster, file: str, nodes: Iterable[str], than: str) -> bool:
@@ -23,50 +23,79 @@ def are_all_newer(cluster: Cluster, file: str, nodes: Iterable[str], than: str) 
 
 
 def is_misspelt(difference: Difference, settings: Settings) -> bool:
-    """Tell whether a key of the odd nodes stands in the place of a similar one that the other nodes have."""
+    """Tell whether the differing key looks like a typing error.
+
+    It does if the other nodes do not have that key, and each deviating node lacks a key with a similar name that all
+    the other nodes have in the same block.
+    """
     if difference.model is None:
         return False
-    usual = {setting.path for setting in settings[difference.model]}
-    added = first_lacking(difference.path, usual)
-    if not added:
+    model_paths = {setting.path for setting in settings[difference.model]}
+    added_path = first_lacking(difference.path, model_paths)
+    if not added_path:
         return False
     usual_nodes = difference.values.keys() - set(difference.odd)
-    agreed = set.intersection(*({setting.path[: len(added)] for setting in settings[name]} for name in usual_nodes))
-    siblings = {path for path in agreed if path[:-1] == added[:-1]}
+    siblings = _common_siblings(added_path, usual_nodes, settings)
     for name in difference.odd:
-        own = {setting.path for setting in settings[name]}
-        missing = [sibling[-1] for sibling in siblings if first_lacking(sibling, own)]
-        if not get_close_matches(added[-1], missing, cutoff=_SIMILAR):
+        present_paths = {setting.path for setting in settings[name]}
+        missing_keys = [sibling[-1] for sibling in siblings if first_lacking(sibling, present_paths)]
+        if not get_close_matches(added_path[-1], missing_keys, cutoff=_MIN_SIMILARITY):
             return False
     return True
 
 
+def _common_siblings(path: tuple[str, ...], nodes: Iterable[str], settings: Settings) -> set[tuple[str, ...]]:
+    """Return the paths of the keys that all ``nodes`` have in the block that contains ``path``."""
+
+    def paths_at_same_depth(name: str) -> set[tuple[str, ...]]:
+        return {setting.path[: len(path)] for setting in settings[name]}
+
+    common_paths = set.intersection(*map(paths_at_same_depth, nodes))
+    return {other for other in common_paths if other[:-1] == path[:-1]}
+
+
 def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Difference:
-    """Return the difference with another model, or none, if the value of the majority is not fit to be copied."""
+    """Correct the model of a difference, which is the node to copy from, if the majority's value must not be copied.
+
+    A minority wins if it has the stronger TLS, the only value that later edits have not removed, or a valid seed or
+    JWT. There is no model at all if the majority cannot start with its nats.config.
+    """
     if difference.model is None:
         return difference
     values = difference.values
-    holders = [name for name, (shown, where) in values.items() if where and shown.strip() not in EMPTY]
-    lacking = tuple(sorted(values.keys() - set(holders)))
-    is_lost = len(holders) == 1 and difference.model in lacking and are_all_newer(cluster, file, lacking, holders[0])
-    protected = _protected_nodes(cluster, difference) if file == "nats.config" else []
-    if protected and difference.model not in protected:
-        # no majority is a reason to weaken TLS
-        weaker = tuple(sorted(values.keys() - set(protected)))
-        return replace(difference, usual=values[protected[0]][0], model=protected[0], odd=weaker)
-    if is_lost:
-        return replace(difference, usual=values[holders[0]][0], model=holders[0], odd=lacking)
-    valid = _nodes_with_valid_key(cluster, difference) if file == "symphony.config" else []
-    if valid and difference.model in holders and difference.model not in valid:
-        garbled = tuple(sorted(values.keys() - set(valid)))
-        return replace(difference, usual=values[valid[0]][0], model=valid[0], odd=garbled)
+    nodes_with_value = [name for name, (shown, where) in values.items() if where and shown.strip() not in EMPTY]
+    majority_has_value = difference.model in nodes_with_value
+
+    # no majority is a reason to weaken TLS
+    protected_nodes = _nodes_protected_by_setting(cluster, difference) if file == "nats.config" else []
+    if protected_nodes and difference.model not in protected_nodes:
+        return _with_right_nodes(difference, protected_nodes)
+
+    if len(nodes_with_value) == 1 and not majority_has_value:
+        nodes_without_value = sorted(values.keys() - set(nodes_with_value))
+        if are_all_newer(cluster, file, nodes_without_value, than=nodes_with_value[0]):
+            return _with_right_nodes(difference, nodes_with_value)
+
+    valid_nodes = _nodes_with_valid_key(cluster, difference) if file == "symphony.config" else []
+    majority_is_garbled = majority_has_value and difference.model not in valid_nodes
+    if valid_nodes and majority_is_garbled:
+        return _with_right_nodes(difference, valid_nodes)
+
     majority = values.keys() - set(difference.odd)
     if file == "nats.config" and all(cannot_start(node_of(cluster, name)) for name in majority):
         return replace(difference, usual="the same on all nodes", model=None, odd=tuple(sorted(values)))
     return difference
 
 
-def _protected_nodes(cluster: Cluster, difference: Difference) -> list[str]:
+def _with_right_nodes(difference: Difference, right_nodes: list[str]) -> Difference:
+    """Return the difference with the first of ``right_nodes`` as its model, and all nodes outside them as deviating."""
+    model = right_nodes[0]
+    right_value, _ = difference.values[model]
+    wrong_nodes = tuple(sorted(difference.values.keys() - set(right_nodes)))
+    return replace(difference, usual=right_value, model=model, odd=wrong_nodes)
+
+
+def _nodes_protected_by_setting(cluster: Cluster, difference: Difference) -> list[str]:
     """Return the nodes whose TLS depends on the setting that differs."""
     nodes = [node_of(cluster, name) for name in sorted(difference.values)]
     working = [node for node in nodes if node.is_up or not cannot_start(node)]

@@ -1,9 +1,10 @@
-"""JetStream's limits and the resolver's block: what nats.config leaves to chance."""
+"""The limits of JetStream, and the type of the account resolver."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Container
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import (
@@ -15,8 +16,10 @@ from symphony_doctor.api import (
     Iterator,
     JetStream,
     Kind,
+    Mapping,
     NatsConfig,
     Node,
+    Remedy,
     Seen,
     SettingChange,
     Severity,
@@ -46,6 +49,18 @@ from ..remedies.settings import raise_limit
 
 _LIMITS = ("max_mem", "max_file")
 _Sizes = dict[str, Seen[int | None]]
+"""One limit of several nodes, in bytes, by the name of the node. It is ``None`` where the limit is not set."""
+
+_FileLimits = dict[str, dict[str, Seen[int | None]]]
+"""The limits in nats.config: by the name of the node, and then by ``max_mem`` or ``max_file``."""
+
+
+class _Usage(NamedTuple):
+    """What a server reports about its memory or its disk, in bytes."""
+
+    allowed: int
+    stored: int
+    reserved: int
 
 
 @one_sample("only an operator changes a setting")
@@ -85,136 +100,174 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem", "jetstream.max_file")
     )
     live = yield from require_staying(cluster, lambda node: node.jetstream)
-    # a node whose JetStream is off has no limits: that is CF002's
-    blocks = {
-        node: (Seen(block.max_memory, block.where), Seen(block.max_file, block.where))
-        for node, seen in configs.items()
-        if (block := seen.value.jetstream) is not None and block.enabled
-    }
-    small = {
-        (limit, node): finding
-        for node, seen in sorted(live.items())
-        if seen.value.enabled and node in blocks
-        for limit, finding in _too_small(cluster, node, seen, blocks[node])
-    }
-    for at, limit in enumerate(_LIMITS):
-        limits = {node: block[at] for node, block in blocks.items()}
-        unset = tuple(sorted(node for node, seen in limits.items() if seen.value is None))
-        if unset:
-            yield _with_computed_limit(cluster, limit, _unset(limit, unset, limits), small)
-        # a limit that is too small is one problem, also where it is another than the other nodes': it is no model
-        held = {node: seen for node, seen in limits.items() if node not in unset and (limit, node) not in small}
-        if odd := differing(groups(held, lambda size: size)):
-            yield _with_directions(cluster, limit, _unequal(limit, odd, held), held)
-        if not blocks and (lower := _much_lower(live, at)):
-            yield _unequal(limit, *lower) if len(lower[0]) < cluster.majority else _higher(cluster, limit, *lower)
-    yield from small.values()
-    yield from _above_disk(cluster, blocks)
+    file_limits = _limits_in_files(configs)
+    too_small = _check_sizes_in_use(cluster, live, file_limits)
+    for limit in _LIMITS:
+        if file_limits:
+            sizes = {name: limits[limit] for name, limits in file_limits.items()}
+            yield from _compare_limit_in_files(cluster, limit, sizes, too_small)
+        else:
+            yield from _compare_reported_limit(cluster, limit, live)
+    yield from too_small.values()
+    yield from _check_disk_sizes(cluster, file_limits)
 
 
-def _above_disk(cluster: Cluster, blocks: dict[str, tuple[Seen[int | None], Seen[int | None]]]) -> Iterator[Finding]:
-    """Report limits that are never reached: a server whose disk is full turns JetStream off."""
-    found = {
-        node.name: (blocks[node.name][1], disk.size)
-        for node in cluster.nodes
-        if node.name in blocks and isinstance(node.store, Seen) and (disk := node.store.value.disk) is not None
-        if 0 < disk.size < (blocks[node.name][1].value or 0)
+def _limits_in_files(configs: Mapping[str, Seen[NatsConfig]]) -> _FileLimits:
+    """Return both limits of each node whose nats.config enables JetStream. CF002 reports the other nodes."""
+    file_limits: _FileLimits = {}
+    for name, config in configs.items():
+        block = config.value.jetstream
+        if block is not None and block.enabled:
+            file_limits[name] = {
+                "max_mem": Seen(block.max_memory, block.where),
+                "max_file": Seen(block.max_file, block.where),
+            }
+    return file_limits
+
+
+def _compare_limit_in_files(
+    cluster: Cluster, limit: str, sizes: _Sizes, too_small: Container[tuple[str, str]]
+) -> Iterator[Finding]:
+    """Yield a finding for the nodes that do not set a limit, and one for those that set it differently from the rest.
+
+    ``too_small`` has the pairs of limit and node that are reported as too small. These are not compared: one fault
+    gets one finding, and such a value must not be copied.
+    """
+    unset_nodes = tuple(sorted(name for name, size in sizes.items() if size.value is None))
+    if unset_nodes:
+        finding = _unset_limit_finding(limit, unset_nodes, sizes)
+        yield _with_computed_limit(cluster, limit, finding, too_small)
+    comparable = {
+        name: size for name, size in sizes.items() if name not in unset_nodes and (limit, name) not in too_small
     }
-    if not found:
+    if deviating_nodes := differing(groups(comparable, lambda size: size)):
+        finding = _unequal_limit_finding(limit, deviating_nodes, comparable)
+        yield _with_choice_of_limit(cluster, limit, finding, comparable)
+
+
+def _compare_reported_limit(cluster: Cluster, limit: str, live: Mapping[str, Seen[JetStream]]) -> Iterator[Finding]:
+    """Yield a finding if a server reports less than half of the limit of another one.
+
+    Without nats.config, smaller differences prove nothing: servers that compute the limit follow the size of their
+    disks. The finding names the minority, whether its limit is the lower or the higher one.
+    """
+    sizes: _Sizes = {}
+    for name, jetstream in live.items():
+        if jetstream.value.enabled:
+            sizes[name] = Seen(_usage_of(jetstream.value, limit).allowed, jetstream.where)
+    largest = max((size.value or 0 for size in sizes.values()), default=0)
+    lower_nodes = tuple(sorted(name for name, size in sizes.items() if 2 * (size.value or 0) < largest))
+    if not lower_nodes:
         return
-    smallest = min(size for _, size in found.values())
+    if len(lower_nodes) < cluster.majority:
+        yield _unequal_limit_finding(limit, lower_nodes, sizes)
+    else:
+        yield _higher_limit_finding(cluster, limit, lower_nodes, sizes)
+
+
+def _usage_of(jetstream: JetStream, limit: str) -> _Usage:
+    """Return a server's figures for the disk if ``limit`` is max_file, or else those for the memory."""
+    if limit == "max_file":
+        return _Usage(jetstream.max_storage, jetstream.storage, jetstream.reserved_storage)
+    return _Usage(jetstream.max_memory, jetstream.memory, jetstream.reserved_memory)
+
+
+def _check_disk_sizes(cluster: Cluster, file_limits: _FileLimits) -> Iterator[Finding]:
+    """Yield one note for all nodes whose max_file is larger than their disk.
+
+    Such a limit is never reached, and a server whose disk is full turns JetStream off.
+    """
+    small_disks: dict[str, int] = {}
+    evidence = []
+    for node in cluster.nodes:
+        disk = node.store.value.disk if isinstance(node.store, Seen) else None
+        if node.name not in file_limits or disk is None:
+            continue
+        limit = file_limits[node.name]["max_file"]
+        limit_bytes = limit.value or 0
+        if 0 < disk.size < limit_bytes:
+            small_disks[node.name] = disk.size
+            expected = f"max_file below {size_words(disk.size)}"
+            evidence.append(EvidenceEntry(node.name, limit.where, expected, size_words(limit_bytes)))
+    if not small_disks:
+        return
+    change = f"set max_file in the jetstream block below {size_words(min(small_disks.values()))}"
     yield node_finding(
-        title=f"jetstream.max_file on {listing(found)} is larger than the disk",
+        title=f"jetstream.max_file on {listing(small_disks)} is larger than the disk",
         detail="If the disk is full before the limit is reached, the server turns JetStream off.",
         subject=Subject("setting", "nats.config/jetstream.max_file above the disk"),
-        evidence=(
-            EvidenceEntry(node, limit.where, f"max_file below {size_words(size)}", size_words(limit.value or 0))
-            for node, (limit, size) in found.items()
-        ),
-        remedies=edit(
-            "nats.config",
-            found,
-            f"set max_file in the jetstream block below {size_words(smallest)}",
-            setting=SettingChange("jetstream.max_file"),
-        ),
+        evidence=evidence,
+        remedies=edit("nats.config", small_disks, change, setting=SettingChange("jetstream.max_file")),
         severity=Severity.INFO,
     )
 
 
-def _higher(cluster: Cluster, limit: str, lower: tuple[str, ...], sizes: _Sizes) -> Finding:
-    """Report the few servers with a much higher limit. It may be the default, which the others must not copy."""
-    nodes = tuple(sorted(sizes.keys() - lower))
+def _higher_limit_finding(cluster: Cluster, limit: str, lower_nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
+    """Return the finding for a minority with a much higher limit. That may be a default, which no node must copy."""
+    higher_nodes = tuple(sorted(sizes.keys() - lower_nodes))
     return replace(
-        _unequal(limit, nodes, sizes),
-        evidence=_entries(limit, sizes, f"the same {limit} on all nodes"),
-        remedies=(find_out(cluster, nodes, f"whether {limit} is set"),),
+        _unequal_limit_finding(limit, higher_nodes, sizes),
+        evidence=_limit_evidence(limit, sizes, f"the same {limit} on all nodes"),
+        remedies=(find_out(cluster, higher_nodes, f"whether {limit} is set"),),
     )
 
 
-def _much_lower(live: dict[str, Seen[JetStream]], at: int) -> tuple[tuple[str, ...], _Sizes] | None:
-    """Return the servers with less than half of the largest limit: others may follow from the size of the disks."""
-    reported: _Sizes = {
-        node: Seen((seen.value.max_memory, seen.value.max_storage)[at], seen.where)
-        for node, seen in live.items()
-        if seen.value.enabled
-    }
-    largest = max((seen.value or 0 for seen in reported.values()), default=0)
-    lower = tuple(sorted(node for node, seen in reported.items() if 2 * (seen.value or 0) < largest))
-    return (lower, reported) if lower else None
-
-
-def _shown(size: int | None) -> str:
+def _size_text(size: int | None) -> str:
     return "(not set)" if size is None else size_words(size)
 
 
-def _entries(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceEntry, ...]:
-    return side_by_side(sizes, {node: f"{limit} {_shown(seen.value)}" for node, seen in sizes.items()}, expected)
+def _limit_evidence(limit: str, sizes: _Sizes, expected: str) -> tuple[EvidenceEntry, ...]:
+    return side_by_side(sizes, {node: f"{limit} {_size_text(seen.value)}" for node, seen in sizes.items()}, expected)
 
 
-def _unset(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
-    what = "memory" if limit == "max_mem" else "disk space that is free at the start"
-    largest = max((seen.value for seen in sizes.values() if seen.value), default=0)
+def _unset_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
+    """Return the finding for ``nodes`` that do not set a limit. The remedy copies the largest limit of another node.
+
+    If no node sets the limit, the finding is only a precaution. Otherwise these nodes may have lost the setting.
+    """
+    resource = "memory" if limit == "max_mem" else "disk space that is free at the start"
+    largest = max((size.value for size in sizes.values() if size.value), default=0)
+    model = next((name for name, size in sizes.items() if size.value and size.value == largest), None)
+    change = f"set {limit} in the jetstream block to one value that suits all nodes"
     finding = node_finding(
         title=f"jetstream.{limit} is not set on {listing(nodes)}",
-        detail=f"A server that starts without it takes 75 % of the {what}, so the limit can differ and change.",
+        detail=f"A server that starts without it takes 75 % of the {resource}, so the limit can differ and change.",
         subject=Subject("setting", f"nats.config/jetstream.{limit}"),
         nodes=nodes,
-        evidence=_entries(limit, sizes, f"{limit} in the jetstream block"),
-        remedies=copy_key(
-            nodes,
-            f"set {limit} in the jetstream block to one value that suits all nodes",
-            key=f"jetstream.{limit}",
-            model=next((name for name, seen in sizes.items() if seen.value and seen.value == largest), None),
-        ),
+        evidence=_limit_evidence(limit, sizes, f"{limit} in the jetstream block"),
+        remedies=copy_key(nodes, change, key=f"jetstream.{limit}", model=model),
     )
-    # if a peer sets the limit, these nodes may have lost it
     return replace(finding, is_precaution=not largest)
 
 
 def _with_computed_limit(
-    cluster: Cluster, limit: str, unset: Finding, too_small: Container[tuple[str, str]]
+    cluster: Cluster, limit: str, unset_finding: Finding, too_small: Container[tuple[str, str]]
 ) -> Finding:
-    """Make an unset limit the cause if a server has computed one that is ``too_small``, by limit and node."""
+    """Turn the finding about an unset limit into a root cause, if the limit that a server computed is too small.
+
+    ``too_small`` has the pairs of limit and node whose streams need more. If none of these limits was computed, the
+    finding is returned unchanged.
+    """
     key = f"jetstream.{limit}"
-    nodes = [node_of(cluster, name) for name in unset.nodes]
-    settings = {node.name: effective.effective_settings(node)[key] for node in nodes if (limit, node.name) in too_small}
-    computed = [
-        f"{setting.shown[0]} on {name}"
-        for name, setting in settings.items()
-        if setting.origin is effective.Origin.COMPUTED
-    ]
-    if not computed:
-        return unset
-    what = "its memory" if limit == "max_mem" else "the disk space that is free at its start"
-    remedies = unset.remedies
-    if limit == "max_file" and unset.is_precaution and (size := _fitting_max_file(nodes)):
-        change = f"set max_file in the jetstream block to {size_setting(size)}"
-        remedy = edit("nats.config", unset.nodes, change, setting=SettingChange(key, "set", size_setting(size)))
-        remedies = (replace(remedy, condition="no other program needs that room"),)
+    nodes = [node_of(cluster, name) for name in unset_finding.nodes]
+    computed_limits = []
+    for node in nodes:
+        if (limit, node.name) in too_small:
+            setting = effective.effective_settings(node)[key]
+            if setting.origin is effective.Origin.COMPUTED:
+                running_value, _ = setting.shown
+                computed_limits.append(f"{running_value} on {node.name}")
+    if not computed_limits:
+        return unset_finding
+    remedies = unset_finding.remedies
+    has_no_value_to_copy = unset_finding.is_precaution
+    if limit == "max_file" and has_no_value_to_copy and (size := _fitting_max_file(nodes)):
+        remedies = (_set_max_file_remedy(unset_finding.nodes, size),)
+    resource = "its memory" if limit == "max_mem" else "the disk space that is free at its start"
     return replace(
-        unset,
-        title=f"{unset.title}, and the computed limit is too small",
-        detail=f"Without it, a server takes 75 % of {what}: {listing(computed)}. The streams need more. "
+        unset_finding,
+        title=f"{unset_finding.title}, and the computed limit is too small",
+        detail=f"Without it, a server takes 75 % of {resource}: {listing(computed_limits)}. The streams need more. "
         "A restart computes the limit in the same way.",
         remedies=remedies,
         explains=(key,),
@@ -222,115 +275,185 @@ def _with_computed_limit(
     )
 
 
+def _set_max_file_remedy(nodes: tuple[str, ...], size: int) -> Remedy:
+    """Return the remedy that sets max_file to ``size`` bytes."""
+    value = size_setting(size)
+    change = f"set max_file in the jetstream block to {value}"
+    remedy = edit("nats.config", nodes, change, setting=SettingChange("jetstream.max_file", "set", value))
+    return replace(remedy, condition="no other program needs that room")
+
+
 def _fitting_max_file(nodes: list[Node]) -> int | None:
-    """Return a limit of which the streams need three quarters; ``None`` unless it is known to fit all disks."""
-    needs = []
+    """Propose a max_file in bytes, of which the streams of the fullest node need three quarters.
+
+    The value is rounded up to whole MiB. Return ``None`` if it takes more than 90 % of the smallest disk, or if the
+    figures of a node are unknown.
+    """
+    needed_sizes = []
     disk_sizes = []
     for node in nodes:
-        if not isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen) or node.store.value.disk is None:
+        disk = node.store.value.disk if isinstance(node.store, Seen) else None
+        if not isinstance(node.jetstream, Seen) or disk is None:
             return None
         live = node.jetstream.value
-        needs.append(max(live.storage, live.reserved_storage) + unloaded_reservations(node))
-        disk_sizes.append(node.store.value.disk.size)
-    size = math.ceil(max(needs) / 0.75 / 2**20) * 2**20
-    return size if size <= 0.9 * min(disk_sizes) else None
+        needed_sizes.append(max(live.storage, live.reserved_storage) + unloaded_reservations(node))
+        disk_sizes.append(disk.size)
+    mebibyte = 2**20
+    proposal = math.ceil(max(needed_sizes) / 0.75 / mebibyte) * mebibyte
+    return proposal if proposal <= 0.9 * min(disk_sizes) else None
 
 
-def _unequal(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
-    largest = max((seen.value or 0 for seen in sizes.values()), default=0)
-    lower = tuple(sorted(node for node, seen in sizes.items() if (seen.value or 0) < largest))
+def _unequal_limit_finding(limit: str, nodes: tuple[str, ...], sizes: _Sizes) -> Finding:
+    """Return the finding for ``nodes`` whose limit differs from that of the others.
+
+    The remedy raises all lower limits to the largest one, whichever is the majority. A limit below the stored or
+    reserved size would stop a node.
+    """
+    largest = max((size.value or 0 for size in sizes.values()), default=0)
+    lower_nodes = tuple(sorted(name for name, size in sizes.items() if (size.value or 0) < largest))
+    model = next((name for name, size in sizes.items() if size.value == largest), None)
+    change = f"set {limit} in the jetstream block to {size_setting(largest)}"
     return node_finding(
         title=f"jetstream.{limit} on {listing(nodes)} differs from the other nodes",
         detail="Every replica needs enough space on its node, so the smallest limit restricts the whole cluster.",
         subject=Subject("setting", f"nats.config/jetstream.{limit}"),
         nodes=nodes,
-        evidence=_entries(limit, sizes, f"{limit} {_shown(largest)}"),
-        # a lower limit than what is stored or reserved stops a node
-        remedies=copy_key(
-            lower,
-            f"set {limit} in the jetstream block to {size_setting(largest)}",
-            key=f"jetstream.{limit}",
-            model=next((name for name, seen in sizes.items() if seen.value == largest), None),
-        ),
+        evidence=_limit_evidence(limit, sizes, f"{limit} {_size_text(largest)}"),
+        remedies=copy_key(lower_nodes, change, key=f"jetstream.{limit}", model=model),
     )
 
 
-def _with_directions(cluster: Cluster, limit: str, finding: Finding, sizes: _Sizes) -> Finding:
-    """Leave the repair to the operator if a limit may have been lowered on purpose."""
-    usual = sorted(sizes.keys() - set(finding.nodes))
-    if not usual or any((seen.value or 0) > (sizes[usual[0]].value or 0) for seen in sizes.values()):
+def _with_choice_of_limit(cluster: Cluster, limit: str, finding: Finding, sizes: _Sizes) -> Finding:
+    """Let the operator choose between the usual limit and a lower one that may have been set on purpose.
+
+    Copying the lower limit is offered only if the streams of all other nodes fit into it. The finding is returned
+    unchanged if there is no usual limit, if a node has a higher one, or if no change looks deliberate.
+    """
+    usual_nodes = sorted(sizes.keys() - set(finding.nodes))
+    if not usual_nodes:
         return finding
-    changed = changed_on_purpose(cluster, "nats.config", (name for name in finding.nodes if sizes[name].value), usual)
-    onward = []
-    for size, sources in by_key((sizes[name].value or 0, name) for name in changed).items():
-        targets = [name for name, seen in sizes.items() if seen.value != size]
-        if all(_fits(cluster, limit, size, target, sources[0]) for target in targets):
-            onward.append(spread(cluster, "nats.config", f"jetstream.{limit}", sources, targets))
-    return as_choice(finding, changed, usual, *onward) if changed else finding
+    usual_size = sizes[usual_nodes[0]].value or 0
+    if any((size.value or 0) > usual_size for size in sizes.values()):
+        return finding
+    nodes_with_nonzero_limit = (name for name in finding.nodes if sizes[name].value)
+    changed_nodes = changed_on_purpose(cluster, "nats.config", nodes_with_nonzero_limit, usual_nodes)
+    if not changed_nodes:
+        return finding
+    changed_nodes_by_size = by_key((sizes[name].value or 0, name) for name in changed_nodes)
+    copy_remedies = []
+    for new_size, sources in changed_nodes_by_size.items():
+        targets = [name for name, size in sizes.items() if size.value != new_size]
+        if all(_streams_fit_limit(cluster, limit, new_size, target, sources[0]) for target in targets):
+            copy_remedies.append(spread(cluster, "nats.config", f"jetstream.{limit}", sources, targets))
+    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
 
 
-def _fits(cluster: Cluster, limit: str, size: int, target: str, source: str) -> bool:
-    """Tell whether the streams of the ``target`` are known to fit into the limit of the ``source``."""
-    node = node_of(cluster, target)
-    model = node_of(cluster, source)
-    if isinstance(node.jetstream, Seen):
-        live = node.jetstream.value
-        needs = (live.storage, live.reserved_storage) if limit == "max_file" else (live.memory, live.reserved_memory)
-        return max(needs) <= size
-    # without the servers' figures: the source runs with this limit, and has every stream on its disk too
-    own = node.stream_directories
-    other = model.stream_directories
-    if limit != "max_file" or not isinstance(own, Seen) or not isinstance(other, Seen) or own.lacking is not None:
+def _streams_fit_limit(cluster: Cluster, limit: str, size: int, target: str, source: str) -> bool:
+    """Tell whether the streams of the node ``target`` are known to fit into the limit ``size`` of the node ``source``.
+
+    The figures of the target's server decide. Without them, max_file is still known to suffice if the source runs with
+    it, and has every stream of the target on its own disk.
+    """
+    target_node = node_of(cluster, target)
+    source_node = node_of(cluster, source)
+    if isinstance(target_node.jetstream, Seen):
+        usage = _usage_of(target_node.jetstream.value, limit)
+        return max(usage.stored, usage.reserved) <= size
+    if limit != "max_file":
         return False
-    held = {(stream.account, stream.name) for stream in other.value}
-    has_all = all((stream.account, stream.name) in held for stream in own.value)
-    return has_all and has_loaded(cluster, model, "nats.config")
+    on_target = target_node.stream_directories
+    on_source = source_node.stream_directories
+    if not isinstance(on_target, Seen) or not isinstance(on_source, Seen):
+        return False
+    if on_target.lacking is not None:
+        return False  # the list is incomplete, so the target may have further streams
+    streams_of_source = {(stream.account, stream.name) for stream in on_source.value}
+    source_has_all = all((stream.account, stream.name) in streams_of_source for stream in on_target.value)
+    return source_has_all and has_loaded(cluster, source_node, "nats.config")
 
 
-_OVERSHOOT = 1.05
+_MAX_OVERSHOOT_FACTOR = 1.05
 """How far above its limit a store can grow: beyond that, the limit was lowered. JS009 reports one that is full."""
 
 
-def _too_small(
-    cluster: Cluster, node: str, seen: Seen[JetStream], configured: tuple[Seen[int | None], ...]
-) -> Iterator[tuple[str, Finding]]:
-    live = seen.value
-    unloaded = unloaded_reservations(node_of(cluster, node))
-    numbers = (
-        (live.max_memory, live.memory, live.reserved_memory),
-        (live.max_storage, live.storage, live.reserved_storage + unloaded),
-    )
-    for limit, (most, stored, reserved), size in zip(_LIMITS, numbers, configured, strict=True):
-        used, what = max((stored, "stored"), (reserved, "reserved"))
-        if most and used <= most * (_OVERSHOOT if what == "stored" else 1):
+def _check_sizes_in_use(
+    cluster: Cluster, live: Mapping[str, Seen[JetStream]], file_limits: _FileLimits
+) -> dict[tuple[str, str], Finding]:
+    """Return a finding for each limit that is too small for the streams of its server, by limit and node."""
+    findings = {}
+    for name, jetstream in sorted(live.items()):
+        if not jetstream.value.enabled or name not in file_limits:
             continue
-        state = f"lower than the {what} size" if most else "0, so the node cannot store data"
-        blocks_streams = limit == "max_file" and unloaded > 0
-        finding = node_finding(
-            title=f"jetstream.{limit} on {node} is {state}",
-            detail=_shortage(live, is_file=limit == "max_file", used=used, most=most, is_stored=what == "stored"),
-            subject=Subject("setting", f"nats.config/jetstream.{limit} of {node}"),
-            evidence=(
-                EvidenceEntry(node, seen.where, f"{limit} above {size_words(used)}", f"{limit} {size_words(most)}"),
-                *_entries(limit, {node: size}, f"{limit} above {size_words(used)}"),
-            ),
-            remedies=raise_limit(cluster, node, limit, used, f"above {size_words(used)}"),
-            severity=Severity.ERROR if what == "stored" or blocks_streams else None,
-            from_settings=(f"jetstream.{limit}",),
-        )
-        yield limit, replace(finding, explains=finding.from_settings)
+        unloaded_bytes = unloaded_reservations(node_of(cluster, name))
+        for limit, size_in_file in file_limits[name].items():
+            # streams that the server has failed to load need their reservation too, and they are on the disk
+            unloaded = unloaded_bytes if limit == "max_file" else 0
+            reported = _usage_of(jetstream.value, limit)
+            usage = _Usage(reported.allowed, reported.stored, reported.reserved + unloaded)
+            if _is_too_small(usage):
+                findings[limit, name] = _too_small_finding(
+                    cluster, name, limit, usage, size_in_file, blocks_streams=unloaded > 0
+                )
+    return findings
 
 
-def _shortage(live: JetStream, *, is_file: bool, used: int, most: int, is_stored: bool) -> str:
-    """Tell what a limit below the stored or reserved size means for the node."""
-    if is_stored:
-        stored = f"The node stores {size_words(used)}, but the limit is {size_words(most)}. It" if used else "The node"
-        return f"{stored} will refuse new data, and its replicas will fall behind."
-    largest = largest_reservations(live, is_file=is_file)
-    return (
-        f"Streams reserve {size_words(used)}, but the limit is {size_words(most)}. The node will refuse new streams "
-        f"with a reservation.{f' {largest}.' if largest else ''}"
+def _is_too_small(usage: _Usage) -> bool:
+    """Tell whether a limit is 0, or below the reserved size, or so far below the stored size that it was lowered."""
+    if not usage.allowed:
+        return True
+    if usage.reserved > usage.stored:
+        return usage.reserved > usage.allowed
+    return usage.stored > usage.allowed * _MAX_OVERSHOOT_FACTOR
+
+
+def _too_small_finding(
+    cluster: Cluster, node: str, limit: str, usage: _Usage, size_in_file: Seen[int | None], *, blocks_streams: bool
+) -> Finding:
+    """Return the finding for a limit that is 0, or below the larger of the stored and the reserved size.
+
+    It is a warning if only reservations exceed the limit. It is an error if the node must refuse data, or if the limit
+    ``blocks_streams`` from being loaded.
+    """
+    jetstream = node_of(cluster, node).jetstream
+    key = f"jetstream.{limit}"
+    needed = max(usage.stored, usage.reserved)
+    is_stored = usage.stored >= usage.reserved
+    size_kind = "stored" if is_stored else "reserved"
+    problem = f"lower than the {size_kind} size" if usage.allowed else "0, so the node cannot store data"
+    detail = _stored_size_detail(usage) if is_stored else _reserved_size_detail(jetstream.get(), limit, usage)
+    expected = f"{limit} above {size_words(needed)}"
+    finding = node_finding(
+        title=f"{key} on {node} is {problem}",
+        detail=detail,
+        subject=Subject("setting", f"nats.config/{key} of {node}"),
+        evidence=(
+            EvidenceEntry(node, jetstream.where, expected, f"{limit} {size_words(usage.allowed)}"),
+            *_limit_evidence(limit, {node: size_in_file}, expected),
+        ),
+        remedies=raise_limit(cluster, node, limit, needed, f"above {size_words(needed)}"),
+        severity=Severity.ERROR if is_stored or blocks_streams else None,
+        from_settings=(key,),
     )
+    return replace(finding, explains=(key,))
+
+
+def _stored_size_detail(usage: _Usage) -> str:
+    """Describe what a limit below the stored size means for the node."""
+    consequence = "will refuse new data, and its replicas will fall behind."
+    if not usage.stored:
+        return f"The node {consequence}"
+    sizes = f"The node stores {size_words(usage.stored)}, but the limit is {size_words(usage.allowed)}."
+    return f"{sizes} It {consequence}"
+
+
+def _reserved_size_detail(jetstream: JetStream, limit: str, usage: _Usage) -> str:
+    """Describe what a limit below the reserved size means for the node, and name the largest reservations."""
+    detail = (
+        f"Streams reserve {size_words(usage.reserved)}, but the limit is {size_words(usage.allowed)}. "
+        "The node will refuse new streams with a reservation."
+    )
+    largest = largest_reservations(jetstream, is_file=limit == "max_file")
+    return f"{detail} {largest}." if largest else detail
 
 
 @check(
@@ -358,34 +481,37 @@ def resolver_type(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` gets an answer from every server.
     """
     configs = yield from require(cluster, lambda node: node.configured("resolver.type", "resolver.dir"))
-    for node, seen in sorted(configs.items()):
-        resolver = seen.value.resolver
-        # without an operator there are no accounts to resolve: what the file lacks then is CF006's
-        if (resolver is None and not seen.value.operators) or _is_full(seen.value):
-            continue
-        if resolver is None:
-            actual = "no resolver block"
-        elif resolver.kind != "full":
-            actual = f"type {resolver.kind or '(not set)'}"
-        else:
-            actual = "no dir"
-        yield node_finding(
-            title=f"{node} does not have a full account resolver: {actual}",
-            detail="A server that starts with this nats.config will not store or share account JWTs.",
-            subject=Subject("setting", f"nats.config/resolver of {node}"),
-            evidence=EvidenceEntry(
-                node, resolver.where if resolver is not None else seen.where, "type full, with a dir", actual
-            ),
-            remedies=copy_key(
-                (node,),
-                'set the resolver block to { type: full, dir: "accounts", allow_delete: true, '
-                'interval: "2m", timeout: "1.9s" }',
-                key="resolver",
-                model=next((name for name, each in sorted(configs.items()) if _is_full(each.value)), None),
-            ),
-        )
+    nodes_with_full_resolver = [name for name, config in configs.items() if _has_full_resolver(config.value)]
+    model = min(nodes_with_full_resolver, default=None)
+    for name, config in sorted(configs.items()):
+        # without an operator there are no accounts to resolve, and CF006 reports the file
+        is_not_set_up = config.value.resolver is None and not config.value.operators
+        if name not in nodes_with_full_resolver and not is_not_set_up:
+            yield _resolver_finding(name, config, model)
 
 
-def _is_full(config: NatsConfig) -> bool:
+def _resolver_finding(node: str, config: Seen[NatsConfig], model: str | None) -> Finding:
+    """Return the finding for a node without a full resolver. ``model`` names a node whose block can be copied."""
+    resolver = config.value.resolver
+    if resolver is None:
+        actual = "no resolver block"
+    elif resolver.kind != "full":
+        actual = f"type {resolver.kind or '(not set)'}"
+    else:
+        actual = "no dir"
+    where = resolver.where if resolver is not None else config.where
+    change = (
+        'set the resolver block to { type: full, dir: "accounts", allow_delete: true, interval: "2m", timeout: "1.9s" }'
+    )
+    return node_finding(
+        title=f"{node} does not have a full account resolver: {actual}",
+        detail="A server that starts with this nats.config will not store or share account JWTs.",
+        subject=Subject("setting", f"nats.config/resolver of {node}"),
+        evidence=EvidenceEntry(node, where, "type full, with a dir", actual),
+        remedies=copy_key((node,), change, key="resolver", model=model),
+    )
+
+
+def _has_full_resolver(config: NatsConfig) -> bool:
     resolver = config.resolver
     return resolver is not None and resolver.kind == "full" and resolver.directory is not None

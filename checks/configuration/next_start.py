@@ -72,15 +72,22 @@ def next_start_separates(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SERVER)
     for node in cluster.nodes:
-        found = {each.key: each for each in separating_settings(cluster, node)}
-        identity = tuple(found.pop(key) for key in _IDENTITY if key in found)
-        for changed in (identity, *((each,) for each in found.values())):
-            if changed:
-                yield _finding(cluster, node, changed)
+        changed_by_key = {setting.key: setting for setting in separating_settings(cluster, node)}
+        # the operator and the system account are one identity, so they share a finding
+        changed_identity = tuple(changed_by_key[key] for key in _IDENTITY if key in changed_by_key)
+        if changed_identity:
+            yield _separation_finding(cluster, node, changed_identity)
+        for key, setting in changed_by_key.items():
+            if key not in _IDENTITY:
+                yield _separation_finding(cluster, node, (setting,))
 
 
-def _finding(cluster: Cluster, node: Node, changed: tuple[SeparatingSetting, ...]) -> Finding:
-    keys = [each.key for each in changed]
+def _separation_finding(cluster: Cluster, node: Node, changed: tuple[SeparatingSetting, ...]) -> Finding:
+    """Return the finding for one changed setting of a node, or for the changed settings of its identity.
+
+    A changed identity is critical, because the node would delete its streams.
+    """
+    keys = [setting.key for setting in changed]
     is_identity = keys[0] in _IDENTITY
     return node_finding(
         title=f"{node.name} will leave the cluster at its next start: {listing(keys)} "
@@ -89,42 +96,53 @@ def _finding(cluster: Cluster, node: Node, changed: tuple[SeparatingSetting, ...
         f"{verb(len(keys), 'value', 'values')}.",
         subject=Subject("setting", f"{node.name}/{keys[0]}"),
         evidence=(
-            EvidenceEntry(node.name, each.where, short_key(each.running), short_key(each.written)) for each in changed
+            EvidenceEntry(node.name, setting.where, short_key(setting.running), short_key(setting.written))
+            for setting in changed
         ),
-        remedies=_restore(cluster, node, changed[0]),
+        remedies=_restore_remedy(cluster, node, changed[0]),
         severity=Severity.CRITICAL if is_identity else None,
     )
 
 
-def _restore(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy:
-    """Restore the former value, which the server still uses."""
+def _restore_remedy(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy:
+    """Return the remedy that writes the former value, which the server still uses, back into nats.config.
+
+    The server reports a name or a directory in full. TLS and the identity must come from the file of another node that
+    has no such edit, or else from the operator.
+    """
     if changed.key == "jetstream.store_dir":
         return _restore_store_dir(cluster, node, changed.running)
-    if changed.key not in {*_IDENTITY, "cluster.tls", "tls"}:
+    needs_other_file = changed.key in {*_IDENTITY, "cluster.tls", "tls"}
+    if not needs_other_file:
         return restore_setting(node, changed.key, changed.running)
-    others = [each for each in cluster.nodes if each is not node and isinstance(each.nats_config, Seen)]
+    peers = [other for other in cluster.nodes if other is not node and isinstance(other.nats_config, Seen)]
     if changed.running == "TLS":
-        others = [other for other in others if route_tls_key(other) == changed.key]
-        if not others:
+        # only a peer whose routes get their TLS from the same block has a block to copy
+        peers = [peer for peer in peers if route_tls_key(peer) == changed.key]
+        if not peers:
             return restore_in_file(node, "the tls block", "the former value")
-    model = next((each.name for each in others if not separating_settings(cluster, each)), None)
+    model = next((peer.name for peer in peers if not separating_settings(cluster, peer)), None)
     if changed.key in _IDENTITY:
-        former = f"the values of {model}" if model else "the former values"
-        return restore_in_file(node, "operator, system_account and resolver_preload", former)
-    change = SettingChange(changed.key, "copy", model) if model else None
-    return restore_in_file(node, changed.key, f"the value of {model}" if model else "the former value", change)
+        source_text = f"the values of {model}" if model else "the former values"
+        return restore_in_file(node, "operator, system_account and resolver_preload", source_text)
+    if not model:
+        return restore_in_file(node, changed.key, "the former value", None)
+    return restore_in_file(node, changed.key, f"the value of {model}", SettingChange(changed.key, "copy", model))
 
 
-def _restore_store_dir(cluster: Cluster, node: Node, used: str) -> Remedy:
-    """Set store_dir to the very value in use, as another node spells it. Any other value would hide the data."""
+def _restore_store_dir(cluster: Cluster, node: Node, directory_in_use: str) -> Remedy:
+    """Return the remedy that sets store_dir to the directory in use, because any other value would hide the data.
+
+    If the file of a node names that directory, the remedy copies its spelling.
+    """
     key = "jetstream.store_dir"
     settings = {other.name: setting_of(other, key) for other in cluster.nodes}
-    paths = {name: _components(setting.shown.strip('"')) for name, setting in settings.items() if setting}
-    models = [name for name, path in paths.items() if path == _components(used)]
-    change = SettingChange(key, "copy", models[0]) if models else SettingChange(key, "set", used)
-    return restore_in_file(node, key, used, change)
+    paths = {name: _normalised_path(setting.shown.strip('"')) for name, setting in settings.items() if setting}
+    models = [name for name, path in paths.items() if path == _normalised_path(directory_in_use)]
+    change = SettingChange(key, "copy", models[0]) if models else SettingChange(key, "set", directory_in_use)
+    return restore_in_file(node, key, directory_in_use, change)
 
 
-def _components(path: str) -> tuple[bool, list[str]]:
-    """Return whether a path is absolute, and its names."""
+def _normalised_path(path: str) -> tuple[bool, list[str]]:
+    """Return a form of a path that ignores its spelling: whether it is absolute, and its components without ``.``."""
     return path.startswith("/"), [name for name in path.split("/") if name not in {"", "."}]

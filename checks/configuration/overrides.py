@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     ByHand,
@@ -70,48 +72,92 @@ def setting_overridden(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         for setting in effective.effective_settings(node).values():
             if _outlasts_restart(cluster, node, setting):
-                is_cause = _is_cause(cluster, node, setting)
+                is_cause = _causes_faults(cluster, node, setting)
                 if setting.differs or is_cause:
-                    yield _finding(cluster, node, setting, is_cause=is_cause)
+                    yield _override_finding(cluster, node, setting, is_cause=is_cause)
 
 
 def _outlasts_restart(cluster: Cluster, node: Node, setting: effective.EffectiveSetting) -> bool:
-    """Tell whether a value does not come from nats.config, and nothing shows that the next start drops it."""
-    start = unit_start(node)
+    """Tell whether a server has a value from outside its nats.config, and nothing shows that a restart drops it.
+
+    Cases that CF016 and CF017 report about the systemd unit do not count.
+    """
+    unit = unit_start(node)
     if setting.option is not None:
-        return start is None or (setting.option in start.declared.overrides and not unit_faults(cluster, node))
-    if start is not None and (start.is_edited or start.outside_process is not None):
+        # an option of the command line stays, unless the unit lacks it or must be corrected anyway
+        return unit is None or (setting.option in unit.declared.overrides and not unit_faults(cluster, node))
+    next_start_differs = unit is not None and (unit.is_edited or unit.outside_process is not None)
+    if next_start_differs:
         return False
+    comes_from_start_command = setting.origin is effective.Origin.START
     if setting.key in _NAMES:
-        return setting.origin is effective.Origin.START
+        return comes_from_start_command
     # the server spells routes in its own way, and the checks of identities compare the rest
     if setting.key in {*effective.MEMBERSHIP, effective.ROUTES}:
         return False
-    # a copy of a directory can be outdated
-    is_original = node.has_process or isinstance(node.pod, Seen)
-    return setting.origin is effective.Origin.START or (setting.origin is effective.Origin.UNKNOWN and is_original)
+    # a copy of the node's directory can be outdated, so an unexplained difference counts only in the original
+    is_original_directory = node.has_process or isinstance(node.pod, Seen)
+    return comes_from_start_command or (setting.origin is effective.Origin.UNKNOWN and is_original_directory)
 
 
-def _values_of_peers(cluster: Cluster, node: Node, key: str) -> dict[str, effective.EffectiveSetting]:
+def _settings_of_peers(cluster: Cluster, node: Node, key: str) -> dict[str, effective.EffectiveSetting]:
     settings = {other.name: effective.effective_settings(other) for other in cluster.nodes if other is not node}
     return {name: by_key[key] for name, by_key in settings.items() if key in by_key}
 
 
-def _is_cause(cluster: Cluster, node: Node, setting: effective.EffectiveSetting) -> bool:
-    """Tell whether the faults that follow from a setting would end without its override."""
-    peers = _values_of_peers(cluster, node, setting.key)
-    alike = [name for name, other in peers.items() if other.value == setting.value]
+def _causes_faults(cluster: Cluster, node: Node, setting: effective.EffectiveSetting) -> bool:
+    """Tell whether an overridden setting causes faults that would end without the override.
+
+    It does if it gives the node the server name of another node, gives only this node another cluster name, or keeps
+    a limit below the value in nats.config.
+    """
+    peer_settings = _settings_of_peers(cluster, node, setting.key)
+    peers_with_same_value = [name for name, other in peer_settings.items() if other.value == setting.value]
     if setting.key == effective.SERVER_NAME:
-        if not alike:
+        if not peers_with_same_value:
             return False
-        has_name_in_file = setting.written is not None and setting.written.value == former_name(cluster, node.name)
-        return has_name_in_file or renamed_nodes(cluster, setting.value, (node.name, *alike)) == [node.name]
+        # of the nodes that share the name, this must be the one that had another name before
+        if setting.written is not None and setting.written.value == former_name(cluster, node.name):
+            return True
+        return renamed_nodes(cluster, setting.value, (node.name, *peers_with_same_value)) == [node.name]
     if setting.key == effective.CLUSTER_NAME:
-        return not alike and len({other.value for other in peers.values()}) == 1
+        peers_agree = len({other.value for other in peer_settings.values()}) == 1
+        return peers_agree and not peers_with_same_value
     return setting.is_raised_in_file
 
 
-def _finding(cluster: Cluster, node: Node, setting: effective.EffectiveSetting, *, is_cause: bool) -> Finding:
+def _override_finding(cluster: Cluster, node: Node, setting: effective.EffectiveSetting, *, is_cause: bool) -> Finding:
+    """Return the finding for a setting that a server does not take from its nats.config.
+
+    It is a warning if another node takes this setting from its file, and no known systemd unit declares the override.
+    Otherwise it is information. With ``is_cause``, it explains the findings that follow from the setting.
+    """
+    running, written = setting.shown
+    texts = _describe_override(node, setting)
+    peer_settings = _settings_of_peers(cluster, node, setting.key).values()
+    is_unusual = any(other.origin is effective.Origin.FILE for other in peer_settings)
+    where = setting.written.where if setting.written else node.nats_config.where
+    finding = node_finding(
+        title=texts.title,
+        detail=texts.detail,
+        subject=Subject("setting", f"{node.name}/{setting.key}"),
+        evidence=EvidenceEntry(node.name, where, f"{setting.key} {written}", running),
+        remedies=_end_override_remedy(cluster, node, setting, texts.task, is_cause=is_cause),
+        severity=None if is_unusual and unit_start(node) is None else Severity.INFO,
+    )
+    return replace(finding, explains=(setting.key,)) if is_cause else finding
+
+
+class _OverrideTexts(NamedTuple):
+    """The title and the detail of a finding, and the task with which the operator ends the override."""
+
+    title: str
+    detail: str
+    task: str
+
+
+def _describe_override(node: Node, setting: effective.EffectiveSetting) -> _OverrideTexts:
+    """Describe where a value comes from: a known option, another part of the start command, or perhaps another file."""
     running, written = setting.shown
     if setting.option is not None:
         argument = f"{setting.option.option} {setting.option.value}"
@@ -126,37 +172,37 @@ def _finding(cluster: Cluster, node: Node, setting: effective.EffectiveSetting, 
         title = f"{node.name} runs with {setting.key} {running}, but its nats.config has {written}"
         detail = "The server may have loaded another file, or an earlier state of this file or of an included one."
         task = f"Make sure that the command that starts {node.name} reads {node.nats_config.where}"
-    peers = _values_of_peers(cluster, node, setting.key).values()
-    is_unusual = any(other.origin is effective.Origin.FILE for other in peers)
-    where = setting.written.where if setting.written else node.nats_config.where
-    finding = node_finding(
-        title=title,
-        detail=detail,
-        subject=Subject("setting", f"{node.name}/{setting.key}"),
-        evidence=EvidenceEntry(node.name, where, f"{setting.key} {written}", running),
-        remedies=_remedy(cluster, node, setting, task, is_cause=is_cause),
-        severity=None if is_unusual and unit_start(node) is None else Severity.INFO,
-    )
-    return replace(finding, explains=(setting.key,)) if is_cause else finding
+    return _OverrideTexts(title, detail, task)
 
 
-def _remedy(cluster: Cluster, node: Node, setting: effective.EffectiveSetting, task: str, *, is_cause: bool) -> Remedy:
-    """Return the ``task`` that ends an override, followed by the restart. A name that works is kept instead."""
+def _end_override_remedy(
+    cluster: Cluster, node: Node, setting: effective.EffectiveSetting, task: str, *, is_cause: bool
+) -> Remedy:
+    """Return the remedy in which the operator ends an override with ``task``, and then restarts the node.
+
+    A server name or cluster name that causes no fault is written into nats.config instead. A server that starts under
+    another name than it has joined with deletes its replicas.
+    """
     if setting.key in _NAMES and not is_cause:
         title = f"Keep the name in use: set {setting.key} to {setting.value} in nats.config on {node.name}"
         return replace(restore_setting(node, setting.key, setting.value), title=title, is_choice=True)
-    following = restart((node.name,), "it then uses the value of nats.config")
-    if setting.key == effective.SERVER_NAME:
-        following = name_server(cluster, node.name)
-    elif setting.key == effective.CLUSTER_NAME:
-        usual = next(iter(_values_of_peers(cluster, node, setting.key).values())).value
-        if setting.written is None or setting.written.value != usual:
-            following = set_key((node.name,), setting.key, usual)
-    steps = (ByHand(heading=task), *following.commands)
+    afterwards = _restart_with_right_value(cluster, node, setting)
     return Remedy(
         task,
-        steps,
+        (ByHand(heading=task), *afterwards.commands),
         Risk.DISRUPTIVE,
-        follow_ups=(*following.preconditions, following.title, *following.follow_ups),
-        costs=following.costs,
+        follow_ups=(*afterwards.preconditions, afterwards.title, *afterwards.follow_ups),
+        costs=afterwards.costs,
     )
+
+
+def _restart_with_right_value(cluster: Cluster, node: Node, setting: effective.EffectiveSetting) -> Remedy:
+    """Return the remedy that restarts a node without its override. It first corrects a wrong name in nats.config."""
+    if setting.key == effective.SERVER_NAME:
+        return name_server(cluster, node.name)
+    if setting.key == effective.CLUSTER_NAME:
+        # a cluster name is only replaced if all peers agree on theirs
+        setting_of_peer = next(iter(_settings_of_peers(cluster, node, setting.key).values()))
+        if setting.written is None or setting.written.value != setting_of_peer.value:
+            return set_key((node.name,), setting.key, setting_of_peer.value)
+    return restart((node.name,), "it then uses the value of nats.config")

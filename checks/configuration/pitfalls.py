@@ -51,29 +51,35 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` shows no CF010.
     """
     configs = yield from require(cluster, lambda node: node.nats_config)
-    found: dict[tuple[str, str, str], dict[str, ConfigPitfall]] = {}
-    for node, seen in sorted(configs.items()):
-        if seen.value.unknown:
-            yield Gap(node, seen.value.unresolved)
-        for pitfall in seen.value.pitfalls:
-            # a cluster block without others in it forms no cluster: a name is not needed yet
-            if pitfall.key == "server_name" and pitfall.written.startswith("no ") and cluster.size < 2:  # noqa: PLR2004
-                continue
-            found.setdefault((pitfall.key, pitfall.read, pitfall.advice), {})[node] = pitfall
-    for (key, read, advice), by_node in sorted(found.items()):
-        nodes = tuple(by_node)
-        first = by_node[nodes[0]]
-        yield node_finding(
-            title=f"{key} in nats.config has an unintended effect on {listing(nodes)}",
-            detail=f"nats.config contains {first.written}. The server reads that as {read}.",
-            subject=Subject("setting", f"nats.config/{key}"),
-            evidence=(
-                EvidenceEntry(node, pitfall.where, advice, f"{pitfall.written}: the server uses {read}")
-                for node, pitfall in by_node.items()
-            ),
-            remedies=_quoted(nodes, key, advice, first),
-        )
+    # nodes share a finding if the key, the server's interpretation and the advice are the same
+    same_pitfalls: dict[tuple[str, str, str], dict[str, ConfigPitfall]] = {}
+    for node, config in sorted(configs.items()):
+        if config.value.unknown:
+            yield Gap(node, config.value.unresolved)
+        for pitfall in config.value.pitfalls:
+            lacks_server_name = pitfall.key == "server_name" and pitfall.written.startswith("no ")
+            if lacks_server_name and cluster.size <= 1:
+                continue  # a node without peers needs no name yet
+            same_pitfalls.setdefault((pitfall.key, pitfall.read, pitfall.advice), {})[node] = pitfall
+    for _, pitfall_by_node in sorted(same_pitfalls.items()):
+        yield _pitfall_finding(pitfall_by_node)
     yield from _misspelled_everywhere(cluster)
+
+
+def _pitfall_finding(pitfall_by_node: dict[str, ConfigPitfall]) -> Finding:
+    """Return one finding for nodes whose files have the same pitfall. Its text quotes the file of the first node."""
+    nodes = tuple(pitfall_by_node)
+    first = pitfall_by_node[nodes[0]]
+    return node_finding(
+        title=f"{first.key} in nats.config has an unintended effect on {listing(nodes)}",
+        detail=f"nats.config contains {first.written}. The server reads that as {first.read}.",
+        subject=Subject("setting", f"nats.config/{first.key}"),
+        evidence=(
+            EvidenceEntry(node, pitfall.where, pitfall.advice, f"{pitfall.written}: the server uses {pitfall.read}")
+            for node, pitfall in pitfall_by_node.items()
+        ),
+        remedies=_pitfall_remedy(nodes, first),
+    )
 
 
 def _misspelled_everywhere(cluster: Cluster) -> Iterator[Finding]:
@@ -81,20 +87,23 @@ def _misspelled_everywhere(cluster: Cluster) -> Iterator[Finding]:
     configs, _ = known(cluster, lambda node: node.symphony_config)
     if not configs or len(configs) != cluster.size:
         return
-    misspelled = [set(misspelt_symphony_keys(seen.value)) for seen in configs.values()]
-    for key, meant in sorted(set.intersection(*misspelled)):
+    misspelled = [set(misspelt_symphony_keys(config.value)) for config in configs.values()]
+    for key, intended_key in sorted(set.intersection(*misspelled)):
         yield node_finding(
-            title=f"{key} in symphony.config looks like a misspelling of {meant}",
-            detail=f"The files of {listing(configs)} lack {meant}. Symphony may ignore the key that they have.",
+            title=f"{key} in symphony.config looks like a misspelling of {intended_key}",
+            detail=f"The files of {listing(configs)} lack {intended_key}. Symphony may ignore the key that they have.",
             subject=Subject("setting", f"symphony.config/{key}"),
-            evidence=(EvidenceEntry(node, seen.where, meant, key) for node, seen in configs.items()),
-            remedies=edit("symphony.config", configs, f"rename {key} to {meant}", setting=SettingChange(key)),
+            evidence=(EvidenceEntry(node, config.where, intended_key, key) for node, config in configs.items()),
+            remedies=edit("symphony.config", configs, f"rename {key} to {intended_key}", setting=SettingChange(key)),
         )
 
 
-def _quoted(nodes: tuple[str, ...], key: str, advice: str, pitfall: ConfigPitfall) -> Remedy:
-    """Put a duration into quotes: what is meant is certain there, and nowhere else."""
-    change = f"for {key}, {advice}"
-    if not DURATION.fullmatch(pitfall.written):
-        return edit("nats.config", nodes, change, setting=SettingChange(key))
-    return set_key(nodes, key, pitfall.written, change)
+def _pitfall_remedy(nodes: tuple[str, ...], pitfall: ConfigPitfall) -> Remedy:
+    """Return the edit that removes a pitfall.
+
+    Only a duration without quotes is repaired automatically, because only there is the intended value certain.
+    """
+    change = f"for {pitfall.key}, {pitfall.advice}"
+    if DURATION.fullmatch(pitfall.written):
+        return set_key(nodes, pitfall.key, pitfall.written, change)
+    return edit("nats.config", nodes, change, setting=SettingChange(pitfall.key))

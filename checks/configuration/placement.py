@@ -9,7 +9,9 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Mapping,
     NatsConfig,
+    Seen,
     Severity,
     Subject,
     check,
@@ -47,44 +49,54 @@ def placement_tags(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats kv add test --replicas 3` creates a bucket. Remove it with `nats kv del test`.
     """
     configs = yield from require(cluster, lambda node: node.configured("jetstream.unique_tag", "server_tags"))
-    wanted = replicas_wanted(cluster.size)
-    prefixes = {_prefix(seen.value) for seen in configs.values()}
-    # the meta leader decides by its own setting: nodes that differ are reported by CF009
-    if len(configs) < cluster.size or len(prefixes) != 1 or wanted == 1:
+    replicas = replicas_wanted(cluster.size)
+    are_all_files_read = len(configs) >= cluster.size
+    if not are_all_files_read or replicas == 1:
         return
+    prefixes = {_unique_tag_prefix(config.value) for config in configs.values()}
+    if len(prefixes) != 1:
+        return  # the meta leader decides by its own setting, and CF009 reports nodes that differ
     prefix = prefixes.pop()
     if not prefix:
-        return
-    tags = {node: _tag(seen.value, prefix) for node, seen in configs.items()}
-    different = set(filter(None, tags.values()))
-    if len(different) >= wanted:
-        return
-    names = tuple(sorted(tags))
-    yield node_finding(
-        title=f"Streams cannot have {wanted} replicas: too few different server tags with the prefix {prefix}",
+        return  # without unique_tag, tags do not restrict the placement
+    tag_by_node = {name: _tag_with_prefix(config.value, prefix) for name, config in configs.items()}
+    distinct_tags = {tag for tag in tag_by_node.values() if tag}
+    if len(distinct_tags) < replicas:
+        yield _too_few_tags_finding(configs, tag_by_node, prefix, replicas)
+
+
+def _too_few_tags_finding(
+    configs: Mapping[str, Seen[NatsConfig]], tag_by_node: dict[str, str], prefix: str, replicas: int
+) -> Finding:
+    """Return the finding that the nodes have fewer different tags with the ``prefix`` than a stream has replicas."""
+    names = tuple(sorted(tag_by_node))
+    expected = f"a tag of its own with {prefix}"
+    change = f"give {listing(names)} different tags with the prefix {prefix} in server_tags"
+    return node_finding(
+        title=f"Streams cannot have {replicas} replicas: too few different server tags with the prefix {prefix}",
         detail="With jetstream.unique_tag, each replica needs a node with another tag. New streams and buckets will be "
         "refused: 'server tag not unique'.",
         subject=Subject("setting", "nats.config/jetstream.unique_tag"),
         evidence=(
-            EvidenceEntry(node, _where(configs[node].value), f"a tag of its own with {prefix}", tags[node] or "no tag")
-            for node in names
+            EvidenceEntry(name, _place_of_tags(configs[name].value), expected, tag_by_node[name] or "no tag")
+            for name in names
         ),
-        remedies=edit(
-            "nats.config", names, f"give {listing(names)} different tags with the prefix {prefix} in server_tags"
-        ),
+        remedies=edit("nats.config", names, change),
     )
 
 
-def _prefix(config: NatsConfig) -> str:
-    """Return the prefix as the server compares it (opts.go)."""
-    return next((each.shown.strip().lower() for each in config.settings if each.key == "jetstream.unique_tag"), "")
+def _unique_tag_prefix(config: NatsConfig) -> str:
+    """Return jetstream.unique_tag in the form in which the server compares it (opts.go), or an empty string."""
+    return next(
+        (setting.shown.strip().lower() for setting in config.settings if setting.key == "jetstream.unique_tag"), ""
+    )
 
 
-def _tag(config: NatsConfig, prefix: str) -> str:
+def _tag_with_prefix(config: NatsConfig, prefix: str) -> str:
     """Return the first tag of a node with the prefix; servers compare tags in lower case (jetstream_cluster.go)."""
-    tags = (each.shown.strip().lower() for each in config.settings if each.path[0] == "server_tags")
+    tags = (setting.shown.strip().lower() for setting in config.settings if setting.path[0] == "server_tags")
     return next((tag for tag in tags if tag.startswith(prefix)), "")
 
 
-def _where(config: NatsConfig) -> str:
-    return next((each.where for each in config.settings if each.path[0] == "server_tags"), config.path)
+def _place_of_tags(config: NatsConfig) -> str:
+    return next((setting.where for setting in config.settings if setting.path[0] == "server_tags"), config.path)

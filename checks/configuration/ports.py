@@ -1,9 +1,10 @@
-"""Ports: what the nodes of one host may not share."""
+"""Ports that the nodes of one host must not share."""
 
 from __future__ import annotations
 
 import re
-from itertools import combinations
+from collections.abc import Iterable
+from itertools import chain, combinations, product
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -45,17 +46,30 @@ from ..remedies.commands import edit, set_key
 _MISSPELLED_ADDRESS = re.compile(r"(?!(\d+\.){3}\d+$)[\d.]+")
 """Digits and dots that are not an IP address. No host has it."""
 
-_KEYS = {"client": "port", "WebSocket": "websocket.port"}
+_KEY_BY_PURPOSE = {"client": "port", "WebSocket": "websocket.port"}
 
 
 class _Port(Struct, frozen=True):
-    what: str
+    """A port that the files of a node set."""
+
+    purpose: str
+    """``client``, ``WebSocket``, ``route`` or ``UI``"""
     host: str | None
-    port: int
+    """``None`` if the port is open on all interfaces"""
+    number: int
     where: str
 
+    def collides_with(self, other: _Port) -> bool:
+        """Tell whether both ports cannot be open on one machine."""
+        share_interface = self.host is None or other.host is None or self.host == other.host
+        return self.number == other.number and share_interface
 
-_LISTENING = tuple(f"{block}{key}" for block in ("", "websocket.", "cluster.") for key in ("host", "port", "listen"))
+
+_LISTENER_KEYS = (
+    "host", "port", "listen",
+    "websocket.host", "websocket.port", "websocket.listen",
+    "cluster.host", "cluster.port", "cluster.listen",
+)  # fmt: skip
 
 
 @check(
@@ -83,117 +97,155 @@ def port_clash(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `ss -ltn` on that host shows every port once, and `symphony-doctor run` shows no CF007.
     """
-    nats = yield from require(cluster, lambda node: node.configured("cluster.routes", *_LISTENING))
+    nats = yield from require(cluster, lambda node: node.configured("cluster.routes", *_LISTENER_KEYS))
     symphony = yield from require(cluster, lambda node: node.symphony_config)
-    configs = {node: seen.value for node, seen in nats.items()}
-    together = _all_on_one_host([_configured(config) for config in configs.values()])
-    advertised = {node: _route_hosts(cluster, node) for node in configs}
-    listening = {node: _listen_hosts(config) for node, config in configs.items()}
-    sockets = {node: _sockets(cluster, node) for node in configs}
-    ports = {node: [*_nats_ports(config)] for node, config in configs.items()}
-    for node in configs.keys() & symphony.keys():
-        ports[node].append(_ui_port(symphony[node].value))
+    configs = {name: config.value for name, config in nats.items()}
+    ports_by_node = {name: list(_nats_ports(config)) for name, config in configs.items()}
+    for name in configs.keys() & symphony.keys():
+        ports_by_node[name].append(_ui_port(symphony[name].value))
+    used_numbers = {port.number for port in chain.from_iterable(ports_by_node.values())}
+
+    yield from _check_ports_used_twice(ports_by_node, used_numbers)
+    clashes = _clashes_between_nodes(_pairs_on_one_host(cluster, configs), ports_by_node)
+    for number, port_by_node in sorted(clashes.items()):
+        yield _clash_finding(cluster, number, port_by_node, used_numbers)
+
+
+def _pairs_on_one_host(cluster: Cluster, configs: Mapping[str, NatsConfig]) -> Iterator[tuple[str, str]]:
+    """Yield the names of each two nodes that share a host, judged by their routes, systemd units or addresses."""
+    are_all_on_one_host = _all_on_one_host([_configured_routes(config) for config in configs.values()])
+    route_hosts = {name: _route_hosts(cluster, name) for name in configs}
+    listen_hosts = {name: _listen_hosts(config) for name, config in configs.items()}
+    sockets = {name: _sockets(cluster, name) for name in configs}
+    for first, second in combinations(configs, 2):
+        seem_to_share_host = (
+            are_all_on_one_host
+            or are_units_of_one_host(node_of(cluster, first), node_of(cluster, second))
+            or route_hosts[first] & route_hosts[second]
+            or listen_hosts[first] & listen_hosts[second]
+        )
+        # two running servers can only listen on the same address and port if they are on different hosts
+        listen_on_same_socket = sockets[first] & sockets[second]
+        if seem_to_share_host and not listen_on_same_socket:
+            yield first, second
+
+
+def _clashes_between_nodes(
+    pairs: Iterable[tuple[str, str]], ports_by_node: Mapping[str, list[_Port]]
+) -> dict[int, dict[str, _Port]]:
+    """Return the ports that collide within any of the ``pairs`` of nodes, by port number and then by node."""
     clashes: dict[int, dict[str, _Port]] = {}
-    for one, other in combinations(configs, 2):
-        is_one_host = together or are_units_of_one_host(node_of(cluster, one), node_of(cluster, other))
-        if not (is_one_host or advertised[one] & advertised[other] or listening[one] & listening[other]):
-            continue
-        if sockets[one] & sockets[other]:
-            continue  # both servers listen there, so they are on different hosts
-        for mine in ports[one]:
-            for theirs in ports[other]:
-                if mine.port == theirs.port and (mine.host is None or theirs.host in {None, mine.host}):
-                    clashes.setdefault(mine.port, {}).update({one: mine, other: theirs})
-    used = {port.port for each in ports.values() for port in each}
-    yield from _used_twice(ports, used)
-    for number, clashing in sorted(clashes.items()):
-        yield _clash(cluster, number, clashing, used)
+    for first, second in pairs:
+        for first_port, second_port in product(ports_by_node[first], ports_by_node[second]):
+            if first_port.collides_with(second_port):
+                clashes.setdefault(first_port.number, {}).update({first: first_port, second: second_port})
+    return clashes
 
 
-def _free(above: int, used: set[int]) -> int:
-    return next(each for each in range(above + 1, 65536) if each not in used)
+def _next_free_number(above: int, used_numbers: set[int]) -> int:
+    return next(number for number in range(above + 1, 65536) if number not in used_numbers)
 
 
-def _used_twice(ports: Mapping[str, list[_Port]], used: set[int]) -> Iterator[Finding]:
-    for node, every in sorted(ports.items()):
-        for one, other in combinations(every, 2):
-            if one.port == other.port and (one.host == other.host or None in {one.host, other.host}):
-                yield _twice(node, one, other, _free(one.port, used))
+def _check_ports_used_twice(ports_by_node: Mapping[str, list[_Port]], used_numbers: set[int]) -> Iterator[Finding]:
+    """Yield a finding for each two ports of the same node that collide."""
+    for node, ports in sorted(ports_by_node.items()):
+        for first, second in combinations(ports, 2):
+            if first.collides_with(second):
+                yield _used_twice_finding(node, first, second, _next_free_number(first.number, used_numbers))
 
 
-def _twice(node: str, one: _Port, other: _Port, free: int) -> Finding:
+def _used_twice_finding(node: str, first: _Port, second: _Port, free_number: int) -> Finding:
+    """Return the finding for a node that uses one port for two purposes. The remedy moves the second one."""
     return node_finding(
-        title=f"{node} uses port {one.port} twice ({one.what} and {other.what})",
+        title=f"{node} uses port {first.number} twice ({first.purpose} and {second.purpose})",
         detail="Its server cannot start with this configuration.",
-        subject=Subject("setting", f"port {one.port} of {node}"),
+        subject=Subject("setting", f"port {first.number} of {node}"),
         evidence=(
-            EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {port.port}") for port in (one, other)
+            EvidenceEntry(node, port.where, "a unique port", f"{port.purpose} port {port.number}")
+            for port in (first, second)
         ),
-        remedies=_move(node, other, f"set another {other.what} port, such as {free}", free),
+        remedies=_move_port_remedy(
+            node, second, f"set another {second.purpose} port, such as {free_number}", free_number
+        ),
     )
 
 
-def _move(node: str, port: _Port, change: str, free: int) -> Remedy:
-    """Give a node another port: by an action where no other file names the port."""
-    if port.what in _KEYS:
-        return set_key((node,), _KEYS[port.what], str(free), change)
-    return edit(
-        "symphony.config" if port.what == "UI" else "nats.config",
-        (node,),
-        change + (", and change it in the routes of the other nodes" if port.what == "route" else ""),
-        setting=SettingChange("network.uiport", "set", str(free)) if port.what == "UI" else None,
-    )
+def _move_port_remedy(node: str, port: _Port, change: str, new_number: int) -> Remedy:
+    """Return the remedy that gives a port of a node another number. ``change`` describes the edit.
+
+    A route port is changed by hand, because the files of the other nodes name it too.
+    """
+    if port.purpose in _KEY_BY_PURPOSE:
+        return set_key((node,), _KEY_BY_PURPOSE[port.purpose], str(new_number), change)
+    if port.purpose == "UI":
+        return edit("symphony.config", (node,), change, setting=SettingChange("network.uiport", "set", str(new_number)))
+    return edit("nats.config", (node,), f"{change}, and change it in the routes of the other nodes", setting=None)
 
 
-def _former_port(node: Node, port: _Port, used: set[int]) -> int:
+def _former_port(node: Node, port: _Port, used_numbers: set[int]) -> int:
     """Return the port that a node had for the same purpose, if that is free; else 0."""
     client, websocket = last_ports(node)
-    former = {"client": client, "WebSocket": websocket}.get(port.what)
-    return former if former is not None and former not in used else 0
+    former = {"client": client, "WebSocket": websocket}.get(port.purpose)
+    return former if former is not None and former not in used_numbers else 0
 
 
-def _clash(cluster: Cluster, number: int, ports: dict[str, _Port], used: set[int]) -> Finding:
-    nodes = tuple(sorted(ports))
-    kinds = sorted({port.what for port in ports.values()})
-    former = {node: _former_port(node_of(cluster, node), ports[node], used) for node in nodes}
-    # the one that had another port, or else the one that lost this port, moves
-    loser = max(nodes, key=lambda node: (former[node] > 0, not node_of(cluster, node).is_up, node))
-    free = former[loser] or _free(number, used)
-    moved = ports[loser]
-    files = sorted({"symphony.config, as network.uiport" if kind == "UI" else "nats.config" for kind in kinds})
+def _clash_finding(cluster: Cluster, number: int, port_by_node: dict[str, _Port], used_numbers: set[int]) -> Finding:
+    """Return the finding for nodes on one host that all use the port ``number``."""
+    nodes = tuple(sorted(port_by_node))
+    purposes = sorted({port.purpose for port in port_by_node.values()})
+    files = sorted({"symphony.config, as network.uiport" if purpose == "UI" else "nats.config" for purpose in purposes})
     finding = node_finding(
-        title=f"{listing(nodes)} use the same port {number} on one host ({listing(kinds)})",
+        title=f"{listing(nodes)} use the same port {number} on one host ({listing(purposes)})",
         detail=f"It is set in {listing(files)}. Only one node can listen on it, and the one that starts later fails.",
         subject=Subject("setting", f"port {number}"),
         evidence=(
-            EvidenceEntry(node, port.where, "a unique port", f"{port.what} port {number}")
-            for node, port in sorted(ports.items())
+            EvidenceEntry(node, port.where, "a unique port", f"{port.purpose} port {number}")
+            for node, port in sorted(port_by_node.items())
         ),
-        remedies=_move(
-            loser, moved, f"set a {moved.what} port that no other node on this host uses, such as {free}", free
-        ),
+        remedies=_end_clash_remedy(cluster, number, port_by_node, used_numbers),
     )
     # the route ports tell which address is which node, so the routes and the number of nodes cannot be judged
-    return replace(finding, explains=("RT002", "QU003")) if kinds == ["route"] else finding
+    return replace(finding, explains=("RT002", "QU003")) if purposes == ["route"] else finding
+
+
+def _end_clash_remedy(cluster: Cluster, number: int, port_by_node: dict[str, _Port], used_numbers: set[int]) -> Remedy:
+    """Return the remedy that moves one of the nodes away from the port ``number``.
+
+    A node that had another port before moves back to it. Otherwise a node that is not running moves, because it has
+    lost the port to the other one.
+    """
+    nodes = sorted(port_by_node)
+    former_numbers = {name: _former_port(node_of(cluster, name), port_by_node[name], used_numbers) for name in nodes}
+
+    def priority_to_move(name: str) -> tuple[bool, bool, str]:
+        had_other_port = former_numbers[name] > 0
+        return had_other_port, not node_of(cluster, name).is_up, name
+
+    moving_node = max(nodes, key=priority_to_move)
+    port = port_by_node[moving_node]
+    new_number = former_numbers[moving_node] or _next_free_number(number, used_numbers)
+    change = f"set a {port.purpose} port that no other node on this host uses, such as {new_number}"
+    return _move_port_remedy(moving_node, port, change, new_number)
 
 
 def _nats_ports(config: NatsConfig) -> Iterator[_Port]:
+    """Yield the client, WebSocket and route ports to which nats.config gives a fixed number."""
     listeners = (
         ("client", config.client),
         ("WebSocket", config.websocket),
         ("route", config.cluster.listen if config.cluster else None),
     )
-    for what, listen in listeners:
+    for purpose, listen in listeners:
         if listen is not None and listen.port > 0:
-            yield _Port(what, listen.host, listen.port, listen.where)
+            yield _Port(purpose, listen.host, listen.port, listen.where)
 
 
 def _ui_port(config: SymphonyConfig) -> _Port:
-    where = next((each.where for each in config.settings if each.path == ("network", "uiport")), config.path)
+    where = next((setting.where for setting in config.settings if setting.path == ("network", "uiport")), config.path)
     return _Port("UI", None, config.ui_port or DEFAULT_UI_PORT, where)
 
 
-def _configured(config: NatsConfig) -> frozenset[tuple[str, int]]:
+def _configured_routes(config: NatsConfig) -> frozenset[tuple[str, int]]:
     routes = config.cluster.routes if config.cluster else ()
     return frozenset((route.host.lower(), route.port) for route in routes)
 
@@ -208,21 +260,24 @@ def _sockets(cluster: Cluster, name: str) -> frozenset[tuple[str, int]]:
     return frozenset((host, port) for host, port in listeners if port)
 
 
-def _all_on_one_host(routes: list[frozenset[tuple[str, int]]]) -> bool:
-    """Return whether the routes of all nodes lead to this machine, or to several ports of one host."""
-    every = frozenset[tuple[str, int]]().union(*routes)
-    hosts = {host for host, _ in every}
+def _all_on_one_host(routes_of_nodes: list[frozenset[tuple[str, int]]]) -> bool:
+    """Tell whether the routes of all nodes lead to this machine, or to several ports of one host."""
+    addresses = frozenset[tuple[str, int]]().union(*routes_of_nodes)
+    hosts = {host for host, _ in addresses}
     # one address alone may be a list that was copied to the very node it leads to
-    return all(routes) and (hosts <= LOOPBACK_HOSTS or (len(hosts) == 1 and len(every) > 1))
+    are_ports_of_one_host = len(hosts) == 1 and len(addresses) > 1
+    return all(routes_of_nodes) and (hosts <= LOOPBACK_HOSTS or are_ports_of_one_host)
 
 
 def _route_hosts(cluster: Cluster, name: str) -> frozenset[str]:
-    """Return the hosts at which the others' routes find a node: of loopback every host has its own."""
-    return frozenset(host_of(each).lower() for each in route_addresses(cluster, name)) - LOOPBACK_HOSTS
+    """Return the hosts in the other nodes' routes to a node, without loopback addresses, which every host has."""
+    return frozenset(host_of(address).lower() for address in route_addresses(cluster, name)) - LOOPBACK_HOSTS
 
 
 def _listen_hosts(config: NatsConfig) -> frozenset[str]:
     """Return the addresses that a node listens on for others."""
     listeners = (config.client, config.cluster.listen if config.cluster else None)
-    hosts = frozenset(each.host for each in listeners if each is not None and each.host) - LOOPBACK_HOSTS
+    hosts = (
+        frozenset(listener.host for listener in listeners if listener is not None and listener.host) - LOOPBACK_HOSTS
+    )
     return frozenset(host for host in hosts if not _MISSPELLED_ADDRESS.fullmatch(host))

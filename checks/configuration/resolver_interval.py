@@ -1,4 +1,4 @@
-"""The interval at which resolvers compare what they hold."""
+"""The interval at which the resolvers of the nodes compare their account JWTs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Mapping,
+    NatsConfig,
     RequestEffect,
     Seen,
     Severity,
@@ -58,51 +60,87 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     Verify: `symphony-doctor run` with all nodes' directories shows no CF005.
     """
     configs = yield from require_staying(cluster, lambda node: node.configured("resolver.type", "resolver.interval"))
-    intervals = {
-        node: Seen(resolver.interval or timing.RESOLVER_SYNC, resolver.where)
-        for node, seen in configs.items()
-        if (resolver := seen.value.resolver) is not None and resolver.kind == "full"
-    }
-    long = tuple(sorted(node for node, seen in intervals.items() if seen.value > most_seconds))
-    odd = differing(groups({node: seen for node, seen in intervals.items() if node not in long}, float))
-    is_lost = len(odd) == 1 and not long and _has_only_value(cluster, odd[0], intervals.keys())
-    if is_lost:
-        odd = tuple(sorted(intervals.keys() - set(odd)))
-    nodes = tuple(sorted({*long, *odd}))
-    if not nodes:
+    intervals = _intervals_of_full_resolvers(configs)
+    slow_nodes = tuple(sorted(name for name, interval in intervals.items() if interval.value > most_seconds))
+    short_intervals = {name: interval for name, interval in intervals.items() if name not in slow_nodes}
+    deviating_nodes = differing(groups(short_intervals, float))
+    if not slow_nodes and not deviating_nodes:
         return
-    others = {seen.value for node, seen in intervals.items() if node not in nodes}
-    # the interval of the others, or the longest that is right where all are concerned
-    value = _words(others.pop() if len(others) == 1 else most_seconds)
-    wrong = [name for name in nodes if _words(intervals[name].value) != value]
-    remedy = set_key(wrong, _KEY, value, f'set interval: "{value}" in the resolver block')
-    shown = {node: _words(seen.value) for node, seen in intervals.items()}
-    what = f"is above {_words(most_seconds)}" if long else "differs from the other nodes"
-    finding = node_finding(
-        title=f"The resolver interval on {listing(long or odd)} {what}",
+    is_single_deviation = len(deviating_nodes) == 1 and not slow_nodes
+    majority_lost_value = is_single_deviation and _is_last_with_interval(cluster, deviating_nodes[0], intervals.keys())
+    if majority_lost_value:
+        # the single node is right, and all others deviate
+        deviating_nodes = tuple(sorted(intervals.keys() - set(deviating_nodes)))
+
+    finding = _interval_finding(intervals, slow_nodes, deviating_nodes, most_seconds)
+    (remedy,) = finding.remedies
+    if majority_lost_value:
+        yield replace(finding, remedies=(replace(remedy, is_choice=True),))
+        return
+    finding = replace(finding, remedies=if_outvoted(cluster, Kind.NATS_CONFIG, deviating_nodes, remedy))
+    yield finding if slow_nodes else _with_choice_of_interval(cluster, finding, intervals)
+
+
+def _intervals_of_full_resolvers(configs: Mapping[str, Seen[NatsConfig]]) -> dict[str, Seen[float]]:
+    """Return the interval in seconds of each node with a full resolver. One that is not set is the server's default."""
+    intervals = {}
+    for name, config in configs.items():
+        resolver = config.value.resolver
+        if resolver is not None and resolver.kind == "full":
+            intervals[name] = Seen(resolver.interval or timing.RESOLVER_SYNC, resolver.where)
+    return intervals
+
+
+def _interval_finding(
+    intervals: dict[str, Seen[float]], slow_nodes: tuple[str, ...], deviating_nodes: tuple[str, ...], max_seconds: float
+) -> Finding:
+    """Return one finding for the nodes whose interval is too long, and those whose interval differs from the rest.
+
+    The remedy sets the interval of the remaining nodes. If these have no common interval, it sets the longest allowed.
+    """
+    nodes = tuple(sorted({*slow_nodes, *deviating_nodes}))
+    shown = {name: _duration_text(interval.value) for name, interval in intervals.items()}
+    remaining_intervals = {interval.value for name, interval in intervals.items() if name not in nodes}
+    right_seconds = remaining_intervals.pop() if len(remaining_intervals) == 1 else max_seconds
+    right_value = _duration_text(right_seconds)
+    nodes_to_edit = [name for name in nodes if shown[name] != right_value]
+    problem = f"is above {_duration_text(max_seconds)}" if slow_nodes else "differs from the other nodes"
+    return node_finding(
+        title=f"The resolver interval on {listing(slow_nodes or deviating_nodes)} {problem}",
         detail="A new account may take this long to reach the other nodes.",
         subject=Subject("setting", "nats.config/resolver.interval"),
         nodes=nodes,
-        evidence=side_by_side(intervals, shown, f"the same on all nodes, at most {_words(most_seconds)}"),
-        remedies=replace(remedy, is_choice=True) if is_lost else if_outvoted(cluster, Kind.NATS_CONFIG, odd, remedy),
+        evidence=side_by_side(intervals, shown, f"the same on all nodes, at most {_duration_text(max_seconds)}"),
+        remedies=set_key(nodes_to_edit, _KEY, right_value, f'set interval: "{right_value}" in the resolver block'),
     )
-    usual = sorted(intervals.keys() - set(nodes))
-    chosen = [name for name in odd if setting_of(node_of(cluster, name), _KEY) is not None]
-    changed = () if long or is_lost else changed_on_purpose(cluster, "nats.config", chosen, usual)
-    onward = (
-        spread(cluster, "nats.config", _KEY, sources, [name for name in shown if shown[name] != shown[sources[0]]])
-        for sources in by_key((shown[name], name) for name in changed).values()
-    )
-    yield as_choice(finding, changed, usual, *onward) if changed else finding
 
 
-def _has_only_value(cluster: Cluster, holder: str, names: Iterable[str]) -> bool:
-    """Tell whether the other nodes have the default interval, because later edits removed or spoiled theirs."""
-    others = [name for name in names if name != holder]
-    resolvers = {name: node_of(cluster, name).nats_config.get().resolver for name in (holder, *others)}
+def _with_choice_of_interval(cluster: Cluster, finding: Finding, intervals: dict[str, Seen[float]]) -> Finding:
+    """Let the operator choose between reverting an interval and copying it, if it may have been changed on purpose.
+
+    Otherwise return the finding unchanged. A node that does not set the interval has not chosen one.
+    """
+    usual_nodes = sorted(intervals.keys() - set(finding.nodes))
+    nodes_with_setting = [name for name in finding.nodes if setting_of(node_of(cluster, name), _KEY) is not None]
+    changed_nodes = changed_on_purpose(cluster, "nats.config", nodes_with_setting, usual_nodes)
+    if not changed_nodes:
+        return finding
+    shown = {name: _duration_text(interval.value) for name, interval in intervals.items()}
+    changed_nodes_by_value = by_key((shown[name], name) for name in changed_nodes)
+    copy_remedies = []
+    for new_value, sources in changed_nodes_by_value.items():
+        targets = [name for name, value in shown.items() if value != new_value]
+        copy_remedies.append(spread(cluster, "nats.config", _KEY, sources, targets))
+    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
+
+
+def _is_last_with_interval(cluster: Cluster, candidate: str, names: Iterable[str]) -> bool:
+    """Tell whether only ``candidate`` sets an interval, because later edits removed or spoiled that of the others."""
+    others = [name for name in names if name != candidate]
+    resolvers = {name: node_of(cluster, name).nats_config.get().resolver for name in (candidate, *others)}
     with_interval = [name for name, resolver in resolvers.items() if resolver is not None and resolver.interval]
-    return with_interval == [holder] and are_all_newer(cluster, "nats.config", others, holder)
+    return with_interval == [candidate] and are_all_newer(cluster, "nats.config", others, candidate)
 
 
-def _words(seconds: float) -> str:
+def _duration_text(seconds: float) -> str:
     return f"{seconds / 60:g}m" if seconds % 60 == 0 else f"{seconds:g}s"

@@ -68,37 +68,52 @@ def unit_wrong(cluster: Cluster) -> Iterator[Finding]:
     for node in cluster.nodes:
         start = unit_start(node)
         if start is not None and (faults := unit_faults(cluster, node)):
-            yield _wrong_unit(node, start, faults)
+            yield _wrong_unit_finding(node, start, faults)
 
 
-def _wrong_unit(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Finding:
+def _wrong_unit_finding(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Finding:
+    """Return one finding for all faults of a node's systemd unit. The title names the first fault.
+
+    If a fault blocks the start, the finding is an error, and explains the findings that follow from a wrong start.
+    Otherwise it is a warning.
+    """
+    first_fault, *further_faults = faults
     blocks_start = any(fault.blocks_start for fault in faults)
-    sentences = [f"It also {fault.problem}." for fault in faults[1:]]
+    sentences = [f"It also {fault.problem}." for fault in further_faults]
     if blocks_start:
-        sentences.append(f"Do not {'start' if node.is_down else 'restart'} {node.name} before you correct the unit.")
+        action = "start" if node.is_down else "restart"
+        sentences.append(f"Do not {action} {node.name} before you correct the unit.")
     else:
         sentences.append("The unit applies this at each start.")
     finding = node_finding(
-        title=f"The unit of {node.name} {faults[0].problem}",
+        title=f"The unit of {node.name} {first_fault.problem}",
         detail=" ".join(sentences),
         subject=Subject("file", f"{node.name}/unit"),
         evidence=(
             EvidenceEntry(node.name, start.files[0], f"a correct {fault.directive}", f"the unit {fault.problem}")
             for fault in faults
         ),
-        remedies=Remedy(
-            f"Edit {' or '.join(start.files)} on {node.name}: {faults[0].correction}",
-            (Inspect(("systemctl", "cat", "--no-pager", Unit()), node=node.name),),
-            preconditions=tuple(fault.precondition for fault in faults if fault.precondition),
-            follow_ups=(
-                *(f"Also {fault.correction}" for fault in faults[1:]),
-                f"Run `sudo systemctl daemon-reload` there, and then {doctor_command('fix')}",
-            ),
-        ),
+        remedies=_correct_unit_remedy(node, start, faults),
         severity=None if blocks_start else Severity.WARNING,
     )
-    of_directives = (_OF_DIRECTIVE[fault.directive] for fault in faults if fault.directive in _OF_DIRECTIVE)
-    return replace(finding, explains=(*_OF_WRONG_UNIT, *of_directives)) if blocks_start else finding
+    if not blocks_start:
+        return finding
+    further_symptoms = (_OF_DIRECTIVE[fault.directive] for fault in faults if fault.directive in _OF_DIRECTIVE)
+    return replace(finding, explains=(*_OF_WRONG_UNIT, *further_symptoms))
+
+
+def _correct_unit_remedy(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Remedy:
+    """Return the remedy that shows the unit, and lists the corrections that the operator must make in it."""
+    first_fault, *further_faults = faults
+    return Remedy(
+        f"Edit {' or '.join(start.files)} on {node.name}: {first_fault.correction}",
+        (Inspect(("systemctl", "cat", "--no-pager", Unit()), node=node.name),),
+        preconditions=tuple(fault.precondition for fault in faults if fault.precondition),
+        follow_ups=(
+            *(f"Also {fault.correction}" for fault in further_faults),
+            f"Run `sudo systemctl daemon-reload` there, and then {doctor_command('fix')}",
+        ),
+    )
 
 
 @check(
@@ -126,26 +141,29 @@ def unit_not_used(cluster: Cluster) -> Iterator[Finding]:
     for node in cluster.nodes:
         start = unit_start(node)
         if start is None or unit_faults(cluster, node):
-            continue
+            continue  # no unit is known, or CF016 reports it
         if start.outside_process is not None:
             title = f"The server of {node.name} was started by hand, outside of its unit"
             detail = f"systemd does not restart, stop or log process {start.outside_process}."
-        elif changes := list(_changes(start)):
+        elif leftovers := list(_leftovers_of_former_unit(start)):
             title = f"The server of {node.name} does not use its present unit yet"
-            detail = f"It still runs with {listing(changes)}."
+            detail = f"It still runs with {listing(leftovers)}."
         else:
-            continue
+            continue  # the server runs as its unit starts it
         finding = node_finding(
             title=title,
             detail=detail,
             evidence=EvidenceEntry(node.name, start.files[0], "a server that this unit has started", detail),
-            remedies=_start_by_unit(node),
+            remedies=_start_by_unit_remedy(node),
         )
         yield replace(finding, explains=(*_OF_WRONG_START, _OF_DIRECTIVE["User"]))
 
 
-def _changes(start: UnitStart) -> Iterator[str]:
-    """Yield what a server has from a former version of its unit."""
+def _leftovers_of_former_unit(start: UnitStart) -> Iterator[str]:
+    """Yield a phrase for each user, file, option or variable that a server has from a former version of its unit.
+
+    Yield nothing if the server does not run, or if the unit was not edited since the server started.
+    """
     running = start.running
     unit = start.declared
     if running is None or not start.is_edited:
@@ -162,9 +180,10 @@ def _changes(start: UnitStart) -> Iterator[str]:
             yield f"a former value of {variable.name}"
 
 
-def _start_by_unit(node: Node) -> Remedy:
-    owners = owners_after_stop(node)
-    between = ", give its data to the user of the unit," if owners else ","
+def _start_by_unit_remedy(node: Node) -> Remedy:
+    """Return the remedy that stops a server, gives its data to the user of the unit if needed, and starts the unit."""
+    ownership_steps = owners_after_stop(node)
+    ownership_text = ", give its data to the user of the unit," if ownership_steps else ","
     wait = Wait(heading=f"Wait until {node.name} is healthy")
-    steps: tuple[AnyStep, ...] = (Stop(node=node.name), *owners, Start(node=node.name), wait)
-    return Remedy(f"Stop the server of {node.name}{between} and start its unit", steps, Risk.DISRUPTIVE)
+    steps: tuple[AnyStep, ...] = (Stop(node=node.name), *ownership_steps, Start(node=node.name), wait)
+    return Remedy(f"Stop the server of {node.name}{ownership_text} and start its unit", steps, Risk.DISRUPTIVE)

@@ -32,7 +32,7 @@ from symphony_doctor.internal_api import (
 from ..common.causes import on_same_node
 from ..remedies.commands import edit
 
-_IF_EMPTY = {
+_CONSEQUENCE_OF_EMPTY_VALUE = {
     "operator": "With an empty value, the next start will fail.",
     "jetstream.store_dir": "With an empty value, the next start will use an empty temporary directory.",
 }
@@ -67,35 +67,44 @@ def setting_unusable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG)
     for node in cluster.nodes:
-        models = [config for _, config in nats_models(cluster, node)]
+        peer_configs = [config for _, config in nats_models(cluster, node)]
         if isinstance(node.nats_config, Seen):
-            yield from _findings(node, node.nats_config.value, models)
+            yield from _check_nats_config(node, node.nats_config.value, peer_configs)
         if (port := reserved_ui_port(cluster, node)) is not None:
-            yield _cannot_listen(node, "symphony.config", port)
+            yield _cannot_listen_finding(node, "symphony.config", port)
 
 
-def _findings(node: Node, own: NatsConfig, models: list[NatsConfig]) -> Iterator[Finding]:
-    lacking = partial(_lacking, node, own, has_model=bool(models))
-    do_peers_have_websocket = bool(models) and all(model.websocket for model in models)
-    if do_peers_have_websocket and own.websocket is None and own.lacking("websocket") is None:
-        yield lacking("websocket.port", "Browsers will be unable to use a node that starts with this file.")
-    if models and own.cluster is None and own.lacking("cluster") is None:
-        yield lacking("cluster", "A node that starts with this file will run alone, and will not replicate.")
-    elif _lacks_route_port(own) and (models or node.is_down):
-        yield lacking("cluster.listen", "A node that starts with this file will have no port for routes.")
-    unusable = unusable_listeners(node, own, models)
-    for setting in own.settings:
-        if setting.where in unusable:
-            yield _cannot_listen(node, "nats.config", setting, has_model=bool(models))
-        elif is_empty(setting) and setting.key in _IF_EMPTY:
-            yield lacking(setting.key, _IF_EMPTY[setting.key])
+def _check_nats_config(node: Node, config: NatsConfig, peer_configs: list[NatsConfig]) -> Iterator[Finding]:
+    """Yield a finding for each port or path that a node's nats.config lacks, and each address that it cannot use.
+
+    ``peer_configs`` are the intact files of the other nodes. They show which settings this cluster needs.
+    """
+    has_model = bool(peer_configs)
+    report_lack = partial(_lacking_setting_finding, node, config, has_model=has_model)
+    # a block that the doctor cannot resolve may be there after all
+    lacks_websocket = config.websocket is None and config.lacking("websocket") is None
+    lacks_cluster_block = config.cluster is None and config.lacking("cluster") is None
+    peers_have_websocket = has_model and all(peer_config.websocket for peer_config in peer_configs)
+    if lacks_websocket and peers_have_websocket:
+        yield report_lack("websocket.port", "Browsers will be unable to use a node that starts with this file.")
+    if lacks_cluster_block and has_model:
+        yield report_lack("cluster", "A node that starts with this file will run alone, and will not replicate.")
+    elif _lacks_route_port(config) and (has_model or node.is_down):
+        yield report_lack("cluster.listen", "A node that starts with this file will have no port for routes.")
+    unusable_places = unusable_listeners(node, config, peer_configs)
+    for setting in config.settings:
+        if setting.where in unusable_places:
+            yield _cannot_listen_finding(node, "nats.config", setting, has_model=has_model)
+        elif is_empty(setting) and setting.key in _CONSEQUENCE_OF_EMPTY_VALUE:
+            yield report_lack(setting.key, _CONSEQUENCE_OF_EMPTY_VALUE[setting.key])
 
 
 def _lacks_route_port(config: NatsConfig) -> bool:
     return config.cluster is not None and config.cluster.listen is None and config.lacking("cluster") is None
 
 
-def _cannot_listen(node: Node, file: str, setting: Setting, *, has_model: bool = True) -> Finding:
+def _cannot_listen_finding(node: Node, file: str, setting: Setting, *, has_model: bool = True) -> Finding:
+    """Return the finding for an unusable host or port. ``has_model`` means that a peer has an intact file."""
     change = f"set {setting.key} as on the other nodes" if has_model else f"correct {setting.key}"
     return node_finding(
         title=f"{node.name} cannot listen on {setting.key} {setting.shown}",
@@ -106,12 +115,17 @@ def _cannot_listen(node: Node, file: str, setting: Setting, *, has_model: bool =
     )
 
 
-def _lacking(node: Node, own: NatsConfig, key: str, consequence: str, *, has_model: bool) -> Finding:
-    what = "the cluster block" if key == "cluster" else key
+def _lacking_setting_finding(node: Node, config: NatsConfig, key: str, consequence: str, *, has_model: bool) -> Finding:
+    """Return the finding for an absent or empty setting. ``has_model`` means that a peer has an intact file."""
+    lacking_part = "the cluster block" if key == "cluster" else key
     return node_finding(
-        title=f"nats.config of {node.name} lacks {what}",
+        title=f"nats.config of {node.name} lacks {lacking_part}",
         detail=f"The other nodes have it. {consequence}" if has_model else consequence,
         subject=Subject("setting", f"{node.name}/{key}"),
-        evidence=EvidenceEntry(node.name, own.path, key, "not set"),
-        remedies=edit("nats.config", (node.name,), f"add {what} as on the other nodes" if has_model else f"add {what}"),
+        evidence=EvidenceEntry(node.name, config.path, key, "not set"),
+        remedies=edit(
+            "nats.config",
+            (node.name,),
+            f"add {lacking_part} as on the other nodes" if has_model else f"add {lacking_part}",
+        ),
     )
