@@ -1,4 +1,4 @@
-"""From a snapshot and checks to a report: the whole of the engine in one call."""
+"""The entry point of the engine: it runs checks on a sample of the cluster, and builds the report."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from symphony_doctor.model.cluster import Cluster, Kind, Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.judging import DEFAULT_JUDGING, Judging
 from symphony_doctor.model.lookup import account_name
-from symphony_doctor.model.report import CheckResult, CustomThreshold, NodeCoverage, Report
+from symphony_doctor.model.report import CheckResult, CustomThreshold, NodeCoverage, Report, ReportedFinding
 from symphony_doctor.steps.render import Renderer
 from symphony_doctor.steps.shared_restart import share_restart
 from symphony_doctor.steps.surroundings import Surroundings
@@ -43,6 +43,9 @@ _SOURCES: tuple[tuple[str, tuple[Kind, ...]], ...] = (
     ("http", (Kind.UI,)),
 )
 
+_NOT_FAILURES = frozenset({State.NOT_ASKED, State.ABSENT})
+"""The states of missing evidence that the doctor did not try to read, or that does not exist."""
+
 
 def diagnose(
     checks: Iterable[Check],
@@ -54,7 +57,12 @@ def diagnose(
     surroundings: Surroundings | None = None,
     ineffective: Ineffective | None = None,
 ) -> Report:
-    """Run ``checks`` over ``cluster`` and return the report, root causes first, and without what is muted."""
+    """Run ``checks`` on ``cluster`` and return the report. Root causes come first, and muted findings are listed apart.
+
+    ``problems`` are errors outside the checks that the report must show. ``deadline`` limits the CPU seconds of each
+    check. ``judging`` has the operator's thresholds and mutes. ``surroundings`` decide how commands are written, and
+    ``ineffective`` lists the remedies that `fix` has applied in vain.
+    """
     outcomes = run_lasting(checks, cluster, deadline=deadline, parameters=judging.parameters)
     return report_of(
         outcomes, cluster, problems=problems, judging=judging, surroundings=surroundings, ineffective=ineffective
@@ -71,33 +79,30 @@ def report_of(
     surroundings: Surroundings | None = None,
     ineffective: Ineffective | None = None,
 ) -> Report:
-    """Return the report of checks that have run. A second sample, ``later``, decides which remedies are safe."""
+    """Build the report from the outcomes of checks that have run on ``cluster``.
+
+    The findings are grouped by cause, lose their unsafe remedies, are muted if the operator asks for it, and get
+    their commands written out. If there is a ``later`` sample, that one decides which remedies are safe.
+    """
     outcomes = without_explained(merge_shared_files(outcomes, cluster), cluster)
-    selected_checks = tuple(each.check for each in outcomes)
+    checks = tuple(outcome.check for outcome in outcomes)
+    results = tuple(outcome.result for outcome in outcomes)
     report = Report(
         doctor_version=__version__,
         generated_at=cluster.observed_at,
         cluster_name=cluster.name,
         nodes=coverage(cluster),
-        results=tuple(outcome.result for outcome in outcomes),
-        findings=safeguard(
-            name_shared_files(with_rebuilds(explain(outcomes), cluster if later is None else later), cluster),
-            cluster if later is None else later,
-            {each.code for each in selected_checks if each.protects_data},
-            {each.code for each in selected_checks if each.repairs_start},
-        ),
+        results=results,
+        findings=_findings_with_safe_remedies(outcomes, cluster, later),
         problems=tuple(problems),
-        unseen=(*cluster.unseen, *_refused(cluster, [outcome.result for outcome in outcomes])),
-        timeouts=timeouts_of(cluster, (outcome.result for outcome in outcomes)),
+        unseen=(*cluster.unseen, *_unreported_refusal(cluster, results)),
+        timeouts=timeouts_of(cluster, results),
         overview=overview_of(cluster),
-        thresholds=_thresholds(selected_checks, judging),
-        has_unread_config=any(
-            isinstance(each, Missing) and each.state not in {State.NOT_ASKED, State.ABSENT}
-            for node in cluster.nodes
-            for each in (node.nats_config, node.symphony_config)
-        ),
+        thresholds=_custom_thresholds(checks, judging),
+        has_unread_config=any(map(_has_unread_config, cluster.nodes)),
         access=tuple(
-            replace(each, account=account_name(cluster, each.account) or each.account[:8]) for each in cluster.access
+            replace(access, account=account_name(cluster, access.account) or access.account[:8])
+            for access in cluster.access
         ),
         certificates=certificate_expiries(cluster),
         jwts=jwt_expiries(cluster),
@@ -105,55 +110,91 @@ def report_of(
     if ineffective:
         reviewed = (with_earlier_attempts(reported, cluster, ineffective) for reported in report.findings)
         report = replace(report, findings=tuple(reviewed))
-    report = share_restart(with_waits(mute(report, selected_checks, judging.mutes)))
+    report = mute(report, checks, judging.mutes)
+    report = with_waits(report)
+    report = share_restart(report)
     report = replace(report, findings=with_pending_edits(report.findings, cluster))
-    renderer = Renderer(cluster, surroundings)
-    findings, muted = (
-        tuple(each.with_remedies(renderer.remedies(each.finding)) for each in some)
-        for some in (report.findings, report.muted)
-    )
-    return replace(report, findings=findings, muted=muted)
+    return _with_rendered_remedies(report, Renderer(cluster, surroundings))
 
 
-def _refused(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[str, ...]:
-    """Name the credentials that were refused, where no check that ran needed them: they were given to be used."""
-    if any(gap.missing.reason in _REFUSALS for result in results for gap in result.gaps):
-        return ()
-    found = [getattr(node, kind) for node in cluster.nodes for kind in dict(_SOURCES)["nats"]]
-    found += (each.failure for each in cluster.access)
-    refused = [each for each in found if isinstance(each, Missing) and each.reason in _REFUSALS]
-    return tuple(each.why for each in refused[:1])
+def _findings_with_safe_remedies(
+    outcomes: Sequence[Outcome], cluster: Cluster, later: Cluster | None
+) -> tuple[ReportedFinding, ...]:
+    """Return all findings grouped by cause, with only such remedies as are safe in the newest sample."""
+    newest_sample = cluster if later is None else later
+    findings = with_rebuilds(explain(outcomes), newest_sample)
+    codes_protecting_data = {outcome.check.code for outcome in outcomes if outcome.check.protects_data}
+    codes_repairing_start = {outcome.check.code for outcome in outcomes if outcome.check.repairs_start}
+    return safeguard(name_shared_files(findings, cluster), newest_sample, codes_protecting_data, codes_repairing_start)
+
+
+def _with_rendered_remedies(report: Report, renderer: Renderer) -> Report:
+    """Turn the steps of all remedies into shell commands, also those of muted findings."""
+
+    def render(findings: Iterable[ReportedFinding]) -> tuple[ReportedFinding, ...]:
+        return tuple(reported.with_remedies(renderer.remedies(reported.finding)) for reported in findings)
+
+    return replace(report, findings=render(report.findings), muted=render(report.muted))
+
+
+def _has_unread_config(node: Node) -> bool:
+    """Tell whether the doctor has tried in vain to read a configuration file of a node."""
+    configs = (node.nats_config, node.symphony_config)
+    return any(isinstance(config, Missing) and config.state not in _NOT_FAILURES for config in configs)
+
+
+def _unreported_refusal(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[str, ...]:
+    """Return the first reason why a server refused the given credentials, unless a check reports one as a gap.
+
+    The operator gave the credentials to be used, so the refusal is shown even if no selected check needed them.
+    """
+    for result in results:
+        if any(gap.missing.reason in _REFUSALS for gap in result.gaps):
+            return ()
+    kinds_from_nats = dict(_SOURCES)["nats"]
+    evidence: list[object] = []
+    for node in cluster.nodes:
+        evidence += (getattr(node, kind) for kind in kinds_from_nats)
+    evidence += (access.failure for access in cluster.access)
+    for item in evidence:
+        if isinstance(item, Missing) and item.reason in _REFUSALS:
+            return (item.why,)
+    return ()
 
 
 _REFUSALS = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED, Reason.NOT_SYSTEM_ACCOUNT})
 
 
-def _thresholds(checks: Iterable[Check], judging: Judging) -> tuple[CustomThreshold, ...]:
-    """Return what was judged by other than the usual thresholds."""
-    usual = {(check.code, each.name): each.default for check in checks for each in check.parameters}
-    return tuple(
-        CustomThreshold(code, name, value, usual[code, name])
-        for code, named in judging.parameters.items()
-        for name, value in named.items()
-        if (code, name) in usual and value != usual[code, name]
-    )
+def _custom_thresholds(checks: Iterable[Check], judging: Judging) -> tuple[CustomThreshold, ...]:
+    """Return the thresholds of ``checks`` that the operator has set to another value than the default."""
+    defaults = {}
+    for check in checks:
+        for parameter in check.parameters:
+            defaults[check.code, parameter.name] = parameter.default
+    thresholds = []
+    for code, value_by_name in judging.parameters.items():
+        for name, value in value_by_name.items():
+            if (code, name) in defaults and value != defaults[code, name]:
+                thresholds.append(CustomThreshold(code, name, value, defaults[code, name]))
+    return tuple(thresholds)
 
 
 def coverage(cluster: Cluster) -> tuple[NodeCoverage, ...]:
-    """Return what each node was looked at by, and what could not be had of it."""
-    return tuple(map(_coverage, cluster.nodes))
+    """Return for each node the sources from which it was read, and the reasons why other reads failed."""
+    return tuple(map(_coverage_of_node, cluster.nodes))
 
 
-def _coverage(node: Node) -> NodeCoverage:
-    sources = []
-    missing = []
-    for name, kinds in _SOURCES:
+def _coverage_of_node(node: Node) -> NodeCoverage:
+    """Return the sources, such as files or logs, that gave evidence about a node, and the reads that failed."""
+    read_sources = []
+    failures = []
+    for source, kinds in _SOURCES:
         evidence = [getattr(node, kind) for kind in kinds]
-        # an ordinary account sees routes, too
-        if any(isinstance(each, Seen) and not each.is_inferred for each in evidence):
-            sources.append(name)
-        lacking = (each for each in evidence if isinstance(each, Missing))
-        missing += [f"{name}: {each.why}" for each in lacking if each.state not in {State.NOT_ASKED, State.ABSENT}]
-    config = node.nats_config.where if node.nats_config.where.endswith("nats.config") else ""
+        # inferred evidence does not prove that its source was read: an ordinary account sees routes, too
+        if any(isinstance(item, Seen) and not item.is_inferred for item in evidence):
+            read_sources.append(source)
+        missing_items = (item for item in evidence if isinstance(item, Missing))
+        failures += [f"{source}: {item.why}" for item in missing_items if item.state not in _NOT_FAILURES]
+    config_path = node.nats_config.where if node.nats_config.where.endswith("nats.config") else ""
     is_pod = isinstance(node.pod, Seen) and bool(node.pod.value.namespace)
-    return NodeCoverage(node.name, tuple(sources), tuple(dict.fromkeys(missing)), config, is_pod)
+    return NodeCoverage(node.name, tuple(read_sources), tuple(dict.fromkeys(failures)), config_path, is_pod)

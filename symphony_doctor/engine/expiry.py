@@ -11,17 +11,21 @@ from symphony_doctor.model.report import CertificateExpiry, JwtExpiry
 
 def certificate_expiries(cluster: Cluster) -> tuple[CertificateExpiry, ...]:
     """Return the expiry of each certificate that a port shows or that nats.config names."""
-    return tuple(
-        CertificateExpiry(node.name, each.port.value, each.live, each.certificate.value.not_after)
-        for node in cluster.nodes
-        for each in items_of(node.certificates)
-        if isinstance(each.certificate, Seen)
-    )
+    expiries = []
+    for node in cluster.nodes:
+        for entry in items_of(node.certificates):
+            if isinstance(entry.certificate, Seen):
+                expires_at = entry.certificate.value.not_after
+                expiries.append(CertificateExpiry(node.name, entry.port.value, entry.live, expires_at))
+    return tuple(expiries)
 
 
 def jwt_expiries(cluster: Cluster) -> tuple[JwtExpiry, ...]:
     """Return the expiry of the JWTs of operators, of accounts and of the given credentials, where they have one."""
-    given = (each.value for each in items_of(cluster.credentials))
-    tokens = (*operators_of(cluster), *(each.token for each in cluster.accounts), *given)
-    found = (JwtExpiry(each.kind, each.subject, each.name, each.expires_at) for each in tokens if each.expires_at)
-    return tuple(dict.fromkeys(found))
+    account_tokens = (account.token for account in cluster.accounts)
+    user_tokens = (credentials.value for credentials in items_of(cluster.credentials))
+    tokens = (*operators_of(cluster), *account_tokens, *user_tokens)
+    expiries = (
+        JwtExpiry(token.kind, token.subject, token.name, token.expires_at) for token in tokens if token.expires_at
+    )
+    return tuple(dict.fromkeys(expiries))

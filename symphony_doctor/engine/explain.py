@@ -1,15 +1,15 @@
-"""Folds findings under the ones that explain them, and puts root causes first.
+"""Groups findings under the findings that explain them, and puts root causes first.
 
-What explains what is said by each check (``explained_by``) or by a finding (``explains``); here is only how it is
-matched, so no check is known by name. Of several explanations the first that the check names wins. The order in which
-nodes were looked at and checks yielded does not matter.
+A check names its possible causes in ``explained_by``, and a finding names its symptoms in ``explains``. This module
+only matches them, so it knows no check by name. Of several causes, the first that the check names wins. The result
+does not depend on the order in which nodes were read or findings were yielded.
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -25,103 +25,148 @@ from symphony_doctor.model.report import ReportedFinding
 DOCS = "docs/rules.md#{}"
 
 _NUMBERS = lazy_pattern(r"(\d+)")
-_LONGEST_NUMBER = 20
+_MAX_DIGITS = 20
 
-_Shared: TypeAlias = tuple[Subject | None, str | None, str | None]
+_MatchKey: TypeAlias = tuple[Subject | None, str | None, str | None]
 """What two findings must share: subject, account, node; ``None`` where it does not matter."""
 
 
 def explain(outcomes: Iterable[Outcome]) -> tuple[ReportedFinding, ...]:
-    """Return all findings with ids and causes: each root cause, then what it explains, worst first."""
-    every = tuple(outcomes)
-    checks = {outcome.check.code: outcome.check for outcome in every}
-    protecting = {code for code, check in checks.items() if check.protects_data}
-    return _root_first(_with_causes(_identified(every), checks), protecting)
+    """Return all findings with their IDs and causes. Each root cause is followed by what it explains, worst first."""
+    all_outcomes = tuple(outcomes)
+    checks = {outcome.check.code: outcome.check for outcome in all_outcomes}
+    codes_protecting_data = {code for code, check in checks.items() if check.protects_data}
+    findings = _with_causes(_reported_findings(all_outcomes), checks)
+    return _in_report_order(findings, codes_protecting_data)
 
 
-def _with_causes(findings: Iterable[ReportedFinding], checks: Mapping[str, Check]) -> list[ReportedFinding]:
-    found = sorted(findings, key=lambda item: item.id)
-    candidates = _Candidates(found)
+def _with_causes(unsorted: Iterable[ReportedFinding], checks: Mapping[str, Check]) -> list[ReportedFinding]:
+    """Return the findings sorted by ID, each with the ID of the one finding that explains it, if there is any.
+
+    First, each finding looks for a cause among those that its check names. Then each finding claims its symptoms that
+    have no cause yet. No link may close a cycle.
+    """
+    findings = sorted(unsorted, key=lambda item: item.id)
+    index = _FindingIndex(findings)
+    # a finding that is explained on only some of its nodes stays a root cause
+    partly_explained = {
+        item.id for item in findings if _lacks_cause_on_a_node(item, checks[item.code], findings, index)
+    }
     causes: dict[str, str] = {}
-    partly_explained = {item.id for item in found if _lacks_cause_on_a_node(item, checks[item.code], found, candidates)}
-    for item in found:
-        cause = None if item.id in partly_explained else _cause(item, checks[item.code], candidates, causes)
+    for item in findings:
+        cause = None if item.id in partly_explained else _first_cause(item, checks[item.code], index, causes)
         if cause is not None:
             causes[item.id] = cause
-    severities = {item.id: item.severity for item in found}
-    for item in found:
-        for symptom in candidates.symptoms_of(item):
-            is_open = symptom.id not in causes and symptom.id not in partly_explained
-            if is_open and not _leads_to(item.id, symptom.id, causes):
+    severities = {item.id: item.severity for item in findings}
+    for item in findings:
+        for symptom in index.symptoms_of(item):
+            can_be_claimed = symptom.id not in causes and symptom.id not in partly_explained
+            if can_be_claimed and not _follows_from(item.id, symptom.id, causes):
                 causes[symptom.id] = item.id
                 # the cause takes the place of its symptom among the root causes
                 severities[item.id] = max(severities[item.id], symptom.severity)
-    waiting = _only_waiting(found, checks, candidates, causes)
+    waiting_ids = _ids_that_only_wait(findings, checks, index, causes)
     return [
-        replace(item, cause=causes.get(item.id), severity=severities[item.id], only_waits=item.id in waiting)
-        for item in found
+        replace(item, cause=causes.get(item.id), severity=severities[item.id], only_waits=item.id in waiting_ids)
+        for item in findings
     ]
 
 
 def _lacks_cause_on_a_node(
-    item: ReportedFinding, check: Check, found: list[ReportedFinding], candidates: _Candidates
+    item: ReportedFinding, check: Check, findings: list[ReportedFinding], index: _FindingIndex
 ) -> bool:
     """Tell whether a finding needs a cause on each of its nodes, and one of them has none."""
     if not item.finding.needs_cause_on_each_node:
         return False
-    explained = {node for other in found if item.code in other.finding.explains for node in other.finding.nodes}
+    explained_nodes: set[str] = set()
+    for other in findings:
+        if item.code in other.finding.explains:
+            explained_nodes.update(other.finding.nodes)
     for because in check.explained_by:
-        for other in candidates.of(item, because):
-            explained.update(other.finding.nodes if Same.NODES in because.same else item.finding.nodes)
-    return not explained.issuperset(item.finding.nodes)
+        for cause in index.matches(item, because):
+            # a cause that need not be on the same node explains the finding everywhere
+            explained_nodes.update(cause.finding.nodes if Same.NODES in because.same else item.finding.nodes)
+    return not explained_nodes.issuperset(item.finding.nodes)
 
 
-def _only_waiting(
-    found: list[ReportedFinding], checks: Mapping[str, Check], candidates: _Candidates, causes: dict[str, str]
+def _ids_that_only_wait(
+    findings: list[ReportedFinding], checks: Mapping[str, Check], index: _FindingIndex, causes: dict[str, str]
 ) -> set[str]:
     """Return the IDs of the explained findings that can stay when their root cause alone is repaired.
 
-    These are faults of their own, symptoms that another fault explains too, and all that such findings explain.
+    These are separate faults that are only listed under a cause, symptoms that a second fault explains too, and all
+    that such findings explain. ``causes`` maps the ID of each explained finding to that of its cause.
     """
-    by_id = {item.id: item for item in found}
-    explained = [item for item in found if item.id in causes]
-    separate = {item.id for item in explained if not _can_follow(item, checks[item.code], by_id[causes[item.id]])}
+    by_id = {item.id: item for item in findings}
+    explained = [item for item in findings if item.id in causes]
+    separate_faults = {
+        item.id for item in explained if not _can_follow(item, checks[item.code], by_id[causes[item.id]])
+    }
 
-    def fault_of(finding_id: str) -> str:
-        return next(above for above in _upwards(finding_id, causes) if above in separate or above not in causes)
+    def fault_of(item_id: str) -> str:
+        """Return the ID of the nearest separate fault or root cause at or above a finding."""
+        chain = _chain_of_causes(item_id, causes)
+        return next(above for above in chain if above in separate_faults or above not in causes)
 
-    # thousands of findings can have the same candidates
-    faults_by_match: dict[tuple[Because, tuple[_Shared, ...]], set[str]] = {}
-    waiting = set(separate)
+    staying_ids = {
+        *separate_faults,
+        *_ids_with_second_cause(explained, checks, index, fault_of),
+        *_ids_claimed_by_second_fault(findings, index, causes, fault_of),
+    }
+    return {item.id for item in explained if not staying_ids.isdisjoint(_chain_of_causes(item.id, causes))}
+
+
+def _ids_with_second_cause(
+    explained: list[ReportedFinding], checks: Mapping[str, Check], index: _FindingIndex, fault_of: Callable[[str], str]
+) -> Iterator[str]:
+    """Yield the IDs of the findings for which ``explained_by`` also matches a problem that stems from another fault.
+
+    ``fault_of`` maps the ID of a finding to the ID of the fault from which it stems.
+    """
+    # a cache, because thousands of findings can have the same possible causes
+    faults_by_match: dict[tuple[Because, tuple[_MatchKey, ...]], set[str]] = {}
     for item in explained:
         for because in checks[item.code].explained_by:
-            if because.code not in candidates.codes:
-                continue
-            match = because, tuple(_keys(item, because.same))
+            if because.code not in index.codes:
+                continue  # that check has no finding
+            match = because, tuple(_match_keys(item, because.same))
             if match not in faults_by_match:
-                problems = (other for other in candidates.of(item, because) if other.severity > Severity.INFO)
-                faults_by_match[match] = {fault_of(other.id) for other in problems}
-            if not faults_by_match[match] <= {fault_of(item.id)}:
-                waiting.add(item.id)
-    for item in found:
-        symptoms = (symptom for symptom in candidates.symptoms_of(item) if symptom.id in causes)
-        waiting.update(symptom.id for symptom in symptoms if fault_of(symptom.id) != fault_of(item.id))
-    return {item.id for item in explained if not waiting.isdisjoint(_upwards(item.id, causes))}
+                problems = (other for other in index.matches(item, because) if other.severity > Severity.INFO)
+                faults_by_match[match] = {fault_of(problem.id) for problem in problems}
+            has_other_fault = not faults_by_match[match] <= {fault_of(item.id)}
+            if has_other_fault:
+                yield item.id
+
+
+def _ids_claimed_by_second_fault(
+    findings: list[ReportedFinding], index: _FindingIndex, causes: dict[str, str], fault_of: Callable[[str], str]
+) -> Iterator[str]:
+    """Yield the IDs of the explained findings that a finding of another fault lists among its symptoms too."""
+    for item in findings:
+        for symptom in index.symptoms_of(item):
+            if symptom.id in causes and fault_of(symptom.id) != fault_of(item.id):
+                yield symptom.id
 
 
 def _can_follow(item: ReportedFinding, check: Check, cause: ReportedFinding) -> bool:
-    """Tell whether a finding is of a kind that its cause brings about.
+    """Tell whether a finding is a consequence of its cause, and so ends when the cause is repaired.
 
-    The state of servers and the complaints in their logs follow other faults. An error in a file does so only from
-    damage on its own node. The settings and the content of streams stay as they are, and so can a note.
+    The state of servers and the complaints in their logs are consequences. An error in a file is one only if the cause
+    is on the same nodes. The settings and the content of streams stay as they are, and so can a note.
     """
     if item.severity is Severity.INFO:
         return False
-    if check.transient or Kind.LOG in check.needs or any(name in cause.finding.explains for name in _names(item)):
+    is_about_state_or_log = check.transient or Kind.LOG in check.needs
+    if is_about_state_or_log or _claims(cause, item):
         return True
     is_about_files = bool(check.traits.from_damaged_files) or Kind.NATS_CONFIG in check.needs
     is_damage = is_about_files and item.severity >= Severity.ERROR
     return is_damage and set(item.finding.nodes) <= set(cause.finding.nodes)
+
+
+def _claims(cause: ReportedFinding, symptom: ReportedFinding) -> bool:
+    """Tell whether ``explains`` of one finding names the code or a setting of another."""
+    return any(name in cause.finding.explains for name in _reference_names(symptom))
 
 
 def finding_id(code: str, finding: Finding) -> str:
@@ -138,13 +183,14 @@ def _digest(*parts: str) -> str:
     return hashlib.sha256("\x1f".join(parts).encode("utf-8", "surrogatepass")).hexdigest()
 
 
-def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
+def _reported_findings(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
+    """Yield each distinct finding with its ID and with the properties of its check, but without a cause yet."""
     for outcome in outcomes:
         code = outcome.check.code
         docs = DOCS.format(code.lower())
-        for name, finding in _named(code, dict.fromkeys(outcome.findings)):
+        for unique_id, finding in _with_unique_ids(code, dict.fromkeys(outcome.findings)):
             yield ReportedFinding(
-                id=name,
+                id=unique_id,
                 code=code,
                 name=outcome.check.name,
                 severity=finding.severity or outcome.check.severity,
@@ -156,61 +202,82 @@ def _identified(outcomes: tuple[Outcome, ...]) -> Iterator[ReportedFinding]:
             )
 
 
-def _named(code: str, findings: Iterable[Finding]) -> Iterator[tuple[str, Finding]]:
-    """Give each finding an id of its own: of several on one subject the nodes tell them apart, then the title."""
+def _with_unique_ids(code: str, findings: Iterable[Finding]) -> Iterator[tuple[str, Finding]]:
+    """Yield each finding of one check with a unique ID.
+
+    Findings with the same subject would share an ID, so each gets a suffix. It is a digest of the nodes, or of the
+    nodes and the title if the nodes are the same too. A counter is the last resort.
+    """
     by_id = by_key((finding_id(code, finding), finding) for finding in findings)
-    for name, several in by_id.items():
-        if len(several) == 1:
-            yield name, several[0]
+    for base_id, same_subject in by_id.items():
+        if len(same_subject) == 1:
+            yield base_id, same_subject[0]
             continue
-        nodes = [_digest(*sorted(finding.nodes)) for finding in several]
-        count = Counter(nodes)
-        taken: Counter[str] = Counter()
-        for finding, digest in sorted(zip(several, nodes, strict=True), key=lambda pair: _content(pair[0])):
-            own = digest if count[digest] == 1 else _digest(digest, finding.title)
-            taken[own] += 1
-            again = f"-{taken[own]}" if taken[own] > 1 else ""
-            yield f"{name}-{own[:6]}{again}", finding
+        findings_per_nodes = Counter(map(_digest_of_nodes, same_subject))
+        uses_of_suffix: Counter[str] = Counter()
+        # sorted, so that the counter does not depend on the order in which the check yields
+        for finding in sorted(same_subject, key=_content_sort_key):
+            suffix = _digest_of_nodes(finding)
+            if findings_per_nodes[suffix] > 1:
+                suffix = _digest(suffix, finding.title)
+            uses_of_suffix[suffix] += 1
+            counter = f"-{uses_of_suffix[suffix]}" if uses_of_suffix[suffix] > 1 else ""
+            yield f"{base_id}-{suffix[:6]}{counter}", finding
 
 
-def _content(finding: Finding) -> tuple[str, str, list[str], str]:
+def _digest_of_nodes(finding: Finding) -> str:
+    return _digest(*sorted(finding.nodes))
+
+
+def _content_sort_key(finding: Finding) -> tuple[str, str, list[str], str]:
     return finding.title, finding.detail, sorted(map(repr, finding.evidence)), repr(finding)
 
 
-class _Candidates:
-    """The findings by code and by what must be shared with them, so that many of them are matched fast."""
+class _FindingIndex:
+    """An index of findings by code, and by subject, account and node, so that thousands of them are matched fast."""
 
-    def __init__(self, found: Iterable[ReportedFinding]) -> None:
-        self._by_code = by_key((name, item) for item in found for name in _names(item))
+    def __init__(self, findings: Iterable[ReportedFinding]) -> None:
+        self._by_code: dict[str, list[ReportedFinding]] = {}
+        for item in findings:
+            for name in _reference_names(item):
+                self._by_code.setdefault(name, []).append(item)
         self.codes = self._by_code.keys()
-        self._tables: dict[Because, dict[_Shared, list[ReportedFinding]]] = {}
+        self._tables: dict[Because, dict[_MatchKey, list[ReportedFinding]]] = {}
 
-    def of(self, item: ReportedFinding, because: Because) -> Iterator[ReportedFinding]:
-        """Yield the findings of that code which share with ``item`` what they must."""
+    def matches(self, item: ReportedFinding, because: Because) -> Iterator[ReportedFinding]:
+        """Yield the findings with the code of ``because`` that share with ``item`` what ``because`` demands."""
         if because.code not in self._by_code:
             return
         if because not in self._tables:
-            fitting = (each for each in self._by_code[because.code] if _fits(each, because))
-            self._tables[because] = by_key((key, each) for each in fitting for key in _keys(each, because.same))
-        for key in _keys(item, because.same):
+            self._tables[because] = self._build_table(because)
+        for key in _match_keys(item, because.same):
             yield from self._tables[because].get(key, ())
 
+    def _build_table(self, because: Because) -> dict[_MatchKey, list[ReportedFinding]]:
+        table: dict[_MatchKey, list[ReportedFinding]] = {}
+        for item in self._by_code[because.code]:
+            if _can_be_cause(item, because):
+                for key in _match_keys(item, because.same):
+                    table.setdefault(key, []).append(item)
+        return table
+
     def symptoms_of(self, item: ReportedFinding) -> Iterator[ReportedFinding]:
-        """Yield the findings that ``item`` claims to explain. One about a stream explains no other stream."""
+        """Yield the findings that ``item`` claims to explain. A finding about a stream explains no other stream."""
         subject = item.finding.subject
         for code in item.finding.explains:
-            for other in self.of(item, Because(code, Same.NODES)):
+            for other in self.matches(item, Because(code, Same.NODES)):
                 are_streams = subject.kind == other.finding.subject.kind == "stream"
                 if not are_streams or subject == other.finding.subject:
                     yield other
 
 
-def _names(item: ReportedFinding) -> tuple[str, ...]:
+def _reference_names(item: ReportedFinding) -> tuple[str, ...]:
     """Return the names by which ``Finding.explains`` can refer to a finding."""
     return (item.code, *item.finding.from_settings)
 
 
-def _fits(item: ReportedFinding, because: Because) -> bool:
+def _can_be_cause(item: ReportedFinding, because: Because) -> bool:
+    """Tell whether a finding has the kind of subject and the severity that ``because`` demands, and is a real fault."""
     if item.finding.is_precaution:
         return False
     if because.kind is not None and item.finding.subject.kind != because.kind:
@@ -218,7 +285,8 @@ def _fits(item: ReportedFinding, because: Because) -> bool:
     return because.severity is None or item.severity >= because.severity
 
 
-def _keys(item: ReportedFinding, same: Same) -> Iterator[_Shared]:
+def _match_keys(item: ReportedFinding, same: Same) -> Iterator[_MatchKey]:
+    """Yield one key for each way in which another finding can share with ``item`` what ``same`` demands."""
     account = account_of(item.finding.subject) if Same.ACCOUNT in same else None
     if Same.ACCOUNT in same and not account:
         return
@@ -228,47 +296,62 @@ def _keys(item: ReportedFinding, same: Same) -> Iterator[_Shared]:
         yield subject, account, node
 
 
-def _cause(item: ReportedFinding, check: Check, candidates: _Candidates, causes: dict[str, str]) -> str | None:
-    for because in () if item.finding.is_independent else check.explained_by:
-        for other in candidates.of(item, because):
+def _first_cause(item: ReportedFinding, check: Check, index: _FindingIndex, causes: dict[str, str]) -> str | None:
+    """Return the ID of the first finding that explains ``item`` according to its check, or ``None``.
+
+    ``causes`` are the links so far, from symptom to cause. A cause that would close a cycle is passed over.
+    """
+    if item.finding.is_independent:
+        return None
+    for because in check.explained_by:
+        for other in index.matches(item, because):
             # an informational finding does not cause a problem
             can_explain = other.severity > Severity.INFO or item.severity is Severity.INFO
-            is_own_symptom = any(name in item.finding.explains for name in _names(other))
-            if can_explain and not is_own_symptom and not _leads_to(other.id, item.id, causes):
+            if can_explain and not _claims(item, other) and not _follows_from(other.id, item.id, causes):
                 return other.id
     return None
 
 
-def _leads_to(start: str, goal: str, causes: dict[str, str]) -> bool:
-    return goal in _upwards(start, causes)
+def _follows_from(symptom_id: str, cause_id: str, causes: dict[str, str]) -> bool:
+    """Tell whether a finding is another finding, or a direct or indirect symptom of it."""
+    return cause_id in _chain_of_causes(symptom_id, causes)
 
 
-def _upwards(start: str, causes: dict[str, str]) -> Iterator[str]:
+def _chain_of_causes(start_id: str, causes: dict[str, str]) -> Iterator[str]:
     """Yield the ID of a finding, that of its cause, and so on up to the root cause."""
-    at: str | None = start
-    while at is not None:
-        yield at
-        at = causes.get(at)
+    current_id: str | None = start_id
+    while current_id is not None:
+        yield current_id
+        current_id = causes.get(current_id)
 
 
-def _as_people_sort(name: str) -> str:
-    """Return a name in parts, with numbers of equal length: orders_9 comes before orders_10."""
-    return "\0".join([part.zfill(_LONGEST_NUMBER) if part.isdigit() else part for part in _NUMBERS.split(name)])
+def _natural_sort_key(name: str) -> str:
+    """Return a sort key in which numbers are padded to one length, so that orders_9 comes before orders_10."""
+    return "\0".join([part.zfill(_MAX_DIGITS) if part.isdigit() else part for part in _NUMBERS.split(name)])
 
 
-def _root_first(found: list[ReportedFinding], protecting: Collection[str]) -> tuple[ReportedFinding, ...]:
+def _in_report_order(
+    findings: list[ReportedFinding], codes_protecting_data: Collection[str]
+) -> tuple[ReportedFinding, ...]:
+    """Sort the findings depth first: each finding is directly followed by all that it explains.
+
+    Among findings with the same cause, or without any, warnings of a loss of data come first. Then the worst ones
+    follow, then those that explain the most, and then the code, the account and the name decide.
+    """
+    symptoms_by_cause = by_key((item.cause, item) for item in findings)
+
     def rank(item: ReportedFinding) -> tuple[bool, int, int, str, str, str, str]:
-        """Order data at risk first, then the worst, then by how much a finding explains, then by account and name."""
-        explained = len(children.get(item.id, ()))
+        is_ordinary = item.code not in codes_protecting_data
+        symptom_count = len(symptoms_by_cause.get(item.id, ()))
         subject = item.finding.subject
-        name = (subject.account or "", _as_people_sort(subject.name))
-        return (item.code not in protecting, -item.severity, -explained, item.code, *name, item.id)
+        name = _natural_sort_key(subject.name)
+        return (is_ordinary, -item.severity, -symptom_count, item.code, subject.account or "", name, item.id)
 
-    children = by_key((item.cause, item) for item in found)
     ordered: list[ReportedFinding] = []
-    pending = sorted(children.get(None, ()), key=rank, reverse=True)
-    while pending:
-        item = pending.pop()
+    # reversed, because the stack is emptied from its end
+    stack = sorted(symptoms_by_cause.get(None, ()), key=rank, reverse=True)
+    while stack:
+        item = stack.pop()
         ordered.append(item)
-        pending += sorted(children.get(item.id, ()), key=rank, reverse=True)
+        stack += sorted(symptoms_by_cause.get(item.id, ()), key=rank, reverse=True)
     return tuple(ordered)

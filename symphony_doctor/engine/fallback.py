@@ -1,45 +1,55 @@
-"""Keeps of a catch-all check only what no other finding explains."""
+"""Removes the findings of catch-all checks that a more specific finding already covers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
 from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.run import Outcome
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.finding import Severity, Subject
+from symphony_doctor.model.finding import Finding, Severity, Subject
 
 
 def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
-    """Drop the findings of checks with ``is_fallback`` that have a cause, or whose object has another finding.
+    """Drop the findings of catch-all checks (``is_fallback``) that have a cause, or whose object has another finding.
 
     As related findings they would come and go with the timing of a log, and each would be new in a baseline.
     """
-    if not any(each.check.is_fallback and each.findings for each in outcomes):
+    if not any(outcome.check.is_fallback and outcome.findings for outcome in outcomes):
         return outcomes
-    fallbacks = {each.check.code for each in outcomes if each.check.is_fallback}
-    found = explain(outcomes)
-    own_ids = {each.id for each in found if each.code in fallbacks}
-    # the symptoms of such a finding do not explain it
-    others = [each for each in found if each.id not in own_ids and each.cause not in own_ids]
-    subjects = {each.finding.subject for each in others if each.severity > Severity.INFO}
-    covered = {each for subject in subjects for each in _objects(subject)}
-    explained = {
-        (each.code, each.finding)
-        for each in found
-        if each.code in fallbacks
-        and (
-            each.cause is not None
-            or each.finding.subject in covered
-            or Subject("account", each.finding.subject.account or "") in subjects
-        )
-    }
-    return tuple(
-        each.with_results((found for found in each.findings if (each.check.code, found) not in explained), (), cluster)
-        if each.check.is_fallback
-        else each
-        for each in outcomes
-    )
+    redundant = _redundant_findings(outcomes)
+    filtered_outcomes = []
+    for outcome in outcomes:
+        if outcome.check.is_fallback:
+            remaining = (finding for finding in outcome.findings if (outcome.check.code, finding) not in redundant)
+            filtered_outcomes.append(outcome.with_results(remaining, (), cluster))
+        else:
+            filtered_outcomes.append(outcome)
+    return tuple(filtered_outcomes)
+
+
+def _redundant_findings(outcomes: Sequence[Outcome]) -> set[tuple[str, Finding]]:
+    """Return the findings of catch-all checks that add nothing, each with the code of its check.
+
+    A finding adds nothing if it has a cause, or if a warning or error of a specific check is about the same stream or
+    about its account.
+    """
+    fallback_codes = {outcome.check.code for outcome in outcomes if outcome.check.is_fallback}
+    all_findings = explain(outcomes)
+    fallbacks = [item for item in all_findings if item.code in fallback_codes]
+    fallback_ids = {item.id for item in fallbacks}
+    # the symptoms of a catch-all finding do not explain it
+    specific = [item for item in all_findings if item.id not in fallback_ids and item.cause not in fallback_ids]
+    faulty_subjects = {item.finding.subject for item in specific if item.severity > Severity.INFO}
+    faulty_objects = set(chain.from_iterable(map(_objects, faulty_subjects)))
+    redundant = set()
+    for item in fallbacks:
+        subject = item.finding.subject
+        is_account_faulty = Subject("account", subject.account or "") in faulty_subjects
+        if item.cause is not None or subject in faulty_objects or is_account_faulty:
+            redundant.add((item.code, item.finding))
+    return redundant
 
 
 def _objects(subject: Subject) -> Iterator[Subject]:

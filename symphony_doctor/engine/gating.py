@@ -7,9 +7,8 @@ when the commands are pasted.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
-from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -46,11 +45,12 @@ from symphony_doctor.safety.stopping import shared_stores
 from symphony_doctor.steps.shared_restart import without_restart
 
 COMING_BACK: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
+"""The grounds on which the gate expects that a stopped node cannot start or rejoin."""
 
 _STOPS: Final = frozenset({Operation.STOP, Operation.RESTART})
-_FORBID_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
-_FORBID: Final = _FORBID_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
-_MAX_LISTED: Final = 3
+_FORBIDDING_IN_OUTAGE: Final = COMING_BACK | {Ground.EDIT}
+_FORBIDDING: Final = _FORBIDDING_IN_OUTAGE | {Ground.QUORUM, Ground.MEMORY, Ground.VOLUME, Ground.LOADING}
+_MAX_LISTED_LOSSES: Final = 3
 _WRONG_TEMPLATE: Final = frozenset({("K8011", "")})
 
 
@@ -62,23 +62,32 @@ class Gating:
         self._gate = Gate(cluster, is_preview=True)
 
     def remedy(self, remedy: Remedy, repaired: Collection[Ground] = ()) -> Remedy:
-        """Return a remedy with the decisions of the gate. ``repaired`` are objections that its own steps remove."""
+        """Return a remedy whose starts, stops and restarts the gate has judged.
+
+        An allowed stop gets an ``ok-to-stop`` step before it. A refused start or stop replaces the whole remedy by the
+        reason. After a refused restart, the other steps stay. ``repaired`` are the grounds for a refusal that the
+        remedy's own steps remove.
+        """
         if blocker := self._refused_start(remedy.procedure):
             return withheld(remedy, blocker)
+        # during a failing rollout, a new pod would get the failing template
         if self._begins_with_start(remedy.procedure) and pod_failing_in_rollout(self._cluster):
             if refusal := self._refused_replacement(remedy.procedure):
                 return withheld(remedy, Blocker((refusal,), _WRONG_TEMPLATE))
             remedy = with_blocker(remedy, Blocker((), _WRONG_TEMPLATE))
         remedy = with_rollout_after_starts(remedy, self._cluster)
         if remedy.restarts_by_hand:
-            remedy = self._in_words(remedy, repaired)
-        if _STOPS.isdisjoint(each.operation for each in remedy.procedure):
-            return remedy
+            remedy = self._with_manual_restarts_checked(remedy, repaired)
+        stops_a_node = any(step.operation in _STOPS for step in remedy.procedure)
+        return self._with_stops_checked(remedy, repaired) if stops_a_node else remedy
+
+    def _with_stops_checked(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
+        """Insert the gate's decision before each stop or restart of a remedy, and drop the steps that it refuses."""
         steps = self.steps(remedy.procedure, repaired)
         blocker = _first_blocker(steps)
         if blocker is None:
             return self._with_losses(replace(remedy, procedure=steps))
-        if any(each.operation is Operation.STOP for each in steps):
+        if any(step.operation is Operation.STOP for step in steps):
             # the other steps rely on the stop
             return replace(withheld(remedy, blocker, remedy.action or PROCEDURE), rebuilds=remedy.rebuilds)
         return with_blocker(replace(without_restart(remedy), procedure=steps), blocker)
@@ -96,94 +105,121 @@ class Gating:
                 return f"Do not restart {name} yet: it would get the template with which {failing_pod} does not run"
         return ""
 
-    def _in_words(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
-        """Add the decision on the restarts that a remedy only describes."""
+    def _with_manual_restarts_checked(self, remedy: Remedy, repaired: Collection[Ground]) -> Remedy:
+        """Apply the gate to the restarts that a remedy only describes in words, and for which it has no steps.
+
+        If the gate refuses one, the remedy loses its commands. Otherwise it names the possible losses, and asks the
+        operator to run ``ok-to-stop`` first.
+        """
         steps = self.steps(on_each(remedy.restarts_by_hand, Restart()), repaired)
         if blocker := _first_blocker(steps) or self._harmful_next_start(remedy.restarts_by_hand):
             return with_blocker(replace(remedy, procedure=(), commands=()), blocker)
-        remedy = replace(remedy, costs=self._with_losses(replace(remedy, procedure=steps)).costs)
-        asked = [step.nodes[-1] for step in steps if isinstance(step, OkToStop)]
-        if asked:
-            question = doctor_command("ok-to-stop", asked[0] if len(asked) == 1 else "NODE")
-            return replace(remedy, preconditions=(*remedy.preconditions, f"Before a stop, run {question}"))
-        return remedy
+        as_if_automatic = self._with_losses(replace(remedy, procedure=steps))
+        remedy = replace(remedy, costs=as_if_automatic.costs)
+        nodes_to_ask_for = [step.nodes[-1] for step in steps if isinstance(step, OkToStop)]
+        if not nodes_to_ask_for:
+            return remedy
+        argument = nodes_to_ask_for[0] if len(nodes_to_ask_for) == 1 else "NODE"
+        precondition = f"Before a stop, run {doctor_command('ok-to-stop', argument)}"
+        return replace(remedy, preconditions=(*remedy.preconditions, precondition))
 
     def _harmful_next_start(self, names: Iterable[str]) -> Blocker | None:
         """Return why the next start of one of some nodes would lose data. For steps, ``safeguard`` decides that."""
         for name in names:
             for objection in self._gate.objections((name,)):
                 if objection.ground is Ground.NEXT_START:
-                    return _blocker(_refusal(Operation.RESTART, (name,), objection))
+                    return _blocker_of(_refusing_step(Operation.RESTART, (name,), objection))
         return None
 
     def _refused_start(self, steps: Iterable[AnyStep]) -> Blocker | None:
-        """Return why a node must not start on the store of another, unless an earlier step changes something."""
+        """Return a blocker if some steps start a node whose store another node uses, or else ``None``.
+
+        Only the starts before the first other change count, because that change may separate the stores.
+        """
         for step in steps:
             if isinstance(step, Start) and step.node is not None:
                 if any(shared_stores(self._cluster, (step.node,))):
                     objection = self._gate.objections((step.node,), Operation.START)[0]
-                    return _blocker(_refusal(Operation.START, (step.node,), objection))
+                    return _blocker_of(_refusing_step(Operation.START, (step.node,), objection))
             elif not step.only_reads and not isinstance(step, Wait):
                 break
         return None
 
     def steps(self, steps: Iterable[AnyStep], repaired: Collection[Ground] = ()) -> tuple[AnyStep, ...]:
-        """Return some steps with the decision of the gate before each one that stops a node."""
-        every = tuple(steps)
-        together = _stopped_together(every)
-        # such a procedure is marked as stopping the whole cluster
-        is_outage = self._cluster.size > 1 and max(map(len, together), default=0) >= self._cluster.majority
-        found: list[AnyStep] = []
-        for at, (step, names) in enumerate(zip(every, together, strict=True)):
+        """Return the steps, with the gate's decision inserted before each one that stops or restarts a running node.
+
+        ``repaired`` are the grounds for a refusal that these steps remove.
+        """
+        procedure = tuple(steps)
+        stopped_at_step = _stopped_together(procedure)
+        # a procedure that stops a majority is marked as an outage of the cluster, so each node is judged alone
+        most_stopped = max(map(len, stopped_at_step), default=0)
+        is_outage = self._cluster.size > 1 and most_stopped >= self._cluster.majority
+        gated_steps: list[AnyStep] = []
+        for position, (step, stopped_nodes) in enumerate(zip(procedure, stopped_at_step, strict=True)):
             node = self._cluster.node(step.node or "")
-            if names and node is not None and not node.is_down:
-                waived = {*repaired, *self._waived(every, at)}
-                gate = self._decide(step, (node.name,) if is_outage else names, waived, is_outage=is_outage)
-                found += () if gate is None else (gate,)
-            found.append(step)
-        return tuple(found)
+            if stopped_nodes and node is not None and not node.is_down:
+                waived = {*repaired, *self._waived_grounds(procedure, position)}
+                judged_nodes = (node.name,) if is_outage else stopped_nodes
+                decision = self._decide(step, judged_nodes, waived, is_outage=is_outage)
+                if decision is not None:
+                    gated_steps.append(decision)
+            gated_steps.append(step)
+        return tuple(gated_steps)
 
     def _is_start(self, step: AnyStep) -> bool:
         """Tell whether a step starts a node that is down. A pod starts by its replacement."""
         is_pod_restart = step.operation is Operation.RESTART and bool(namespace_of(self._cluster, step.node))
         return step.operation is Operation.START or is_pod_restart
 
-    def _waived(self, steps: tuple[AnyStep, ...], at: int) -> Iterable[Ground]:
-        """Yield the objections that do not apply to a step, because of the other steps of its remedy."""
-        step = steps[at]
-        starts = (self._cluster.node(each.node or "") for each in steps[:at] if self._is_start(each))
-        if any(node is not None and node.is_down for node in starts):
-            yield Ground.QUORUM
+    def _waived_grounds(self, steps: tuple[AnyStep, ...], position: int) -> Iterator[Ground]:
+        """Yield the grounds on which the gate must not refuse the step at ``position``, given the other steps."""
+        step = steps[position]
+        started_before = (
+            self._cluster.node(earlier.node or "") for earlier in steps[:position] if self._is_start(earlier)
+        )
+        if any(node is not None and node.is_down for node in started_before):
+            yield Ground.QUORUM  # by then, a node that is down will be back
         if self._corrects_edits(steps, step.node or ""):
             yield Ground.EDIT
-        if step.operation is Operation.STOP:
-            # the remedy names the loss, and ``fix`` wants it confirmed; a stopped pod keeps its volumes
-            yield from (Ground.MEMORY, Ground.VOLUME, *(() if self._gate.has_quorum else (Ground.QUORUM,)))
-            own_steps = [each for each in steps if each.node == step.node]
-            if any(isinstance(each, Edit | CopyConfiguration | DeriveConfiguration) for each in own_steps):
-                node = self._cluster.node(step.node or "")
-                # its own files cannot repair the certificates of its peers
-                has_expired_peers = node is not None and expired_peers(self._cluster, node)
-                yield from (Ground.CONFIGURATION,) if has_expired_peers else COMING_BACK
-            elif any(isinstance(each, ChangeOwner) for each in own_steps) and self._has_valid_files(step.node or ""):
-                # what remains of this objection is the owner
-                yield Ground.CONFIGURATION
+        if step.operation is not Operation.STOP:
+            return
+        yield Ground.MEMORY  # the remedy names the loss, and ``fix`` wants it confirmed
+        yield Ground.VOLUME  # a stopped pod keeps its volumes
+        if not self._gate.has_quorum:
+            yield Ground.QUORUM  # it is lost already
+        steps_on_node = [other for other in steps if other.node == step.node]
+        yield from self._grounds_repaired_while_stopped(step.node or "", steps_on_node)
+
+    def _grounds_repaired_while_stopped(self, name: str, steps_on_node: list[AnyStep]) -> Iterable[Ground]:
+        """Return the reasons against a node's next start that its steps remove, by changing files or their owner."""
+        if any(isinstance(step, Edit | CopyConfiguration | DeriveConfiguration) for step in steps_on_node):
+            node = self._cluster.node(name)
+            # its own files cannot repair the certificates of its peers
+            has_expired_peers = node is not None and expired_peers(self._cluster, node)
+            return (Ground.CONFIGURATION,) if has_expired_peers else COMING_BACK
+        if any(isinstance(step, ChangeOwner) for step in steps_on_node) and self._has_valid_files(name):
+            # with valid files, only their owner can be wrong
+            return (Ground.CONFIGURATION,)
+        return ()
 
     def _corrects_edits(self, steps: Iterable[AnyStep], name: str) -> bool:
-        """Tell whether some steps can put back all that was dropped from the nats.config of a node."""
+        """Tell whether some steps can put back every setting that an edit has removed from a node's nats.config.
+
+        A step that changes any key of a top-level block counts as putting back that block.
+        """
         node = self._cluster.node(name)
         dropped = dropped_settings(self._cluster, node) if node is not None else ()
-        top_keys = {_top_key(setting.key) for setting in dropped}
-        for step in steps:
-            if step.node != name:
-                continue
+        keys_to_restore = {_top_key(setting.key) for setting in dropped}
+        steps_on_node = (step for step in steps if step.node == name)
+        for step in steps_on_node:
             if isinstance(step, CopyConfiguration | DeriveConfiguration):
-                return True
+                return True  # the whole file is replaced
             if isinstance(step, Edit):
                 if step.change is None or not step.change.key:
                     return True  # a person edits the file, as the title describes
-                top_keys.discard(_top_key(step.change.key))
-        return not top_keys
+                keys_to_restore.discard(_top_key(step.change.key))
+        return not keys_to_restore
 
     def _has_valid_files(self, name: str) -> bool:
         node = self._cluster.node(name)
@@ -192,81 +228,108 @@ class Gating:
     def _decide(
         self, step: AnyStep, names: tuple[str, ...], waived: set[Ground], *, is_outage: bool
     ) -> OkToStop | None:
-        objections = self._gate.objections(names, step.operation or Operation.STOP)
-        # under the name of another node it adds nothing to the quorum, until this remedy gives it its own
-        is_renamed = waived >= COMING_BACK and self._shares_name(names[-1])
-        forbidding = (_FORBID_OUTAGE if is_outage else _FORBID) - waived - ({Ground.QUORUM} if is_renamed else set())
-        found = self._gate.stopping(names)
-        if found.shared_stores and step.operation is Operation.RESTART:
-            # a remedy that repairs another blocker to the start, such as a certificate, leaves this one
-            forbidding |= {Ground.CONFIGURATION}
-        if found.loses_only_positions:
-            # the remedy names the loss, and ``fix`` wants it confirmed
-            forbidding -= {Ground.MEMORY}
-        if against := next((each for each in objections if each.ground in forbidding), None):
-            return replace(_refusal(step.operation or Operation.STOP, names, against), heading=step.heading)
-        # ok-to-stop would refuse what this remedy is there to do
-        is_repair = step.operation is Operation.STOP and not waived.isdisjoint(each.ground for each in objections)
-        if is_outage or is_repair or is_renamed or found.dangers or not self._gate.serves(names):
-            return None
-        return OkToStop(names, _doubt([each for each in objections if each.ground not in waived]), heading=step.heading)
+        """Return the ``ok-to-stop`` step that precedes a stop or restart, with a refusal if the gate forbids it.
 
-    def _shares_name(self, name: str) -> bool:
-        names = {node.name: node.peer_name for node in self._cluster.nodes if node.is_up}
-        return [*names.values()].count(names.get(name, "")) > 1
+        ``names`` are the nodes that are then stopped together, and the last is that of the step. ``waived`` are the
+        grounds that do not count. Return ``None`` if the step is allowed, but the command ``ok-to-stop`` would not
+        confirm that, or has nothing to protect.
+        """
+        operation = step.operation or Operation.STOP
+        objections = self._gate.objections(names, operation)
+        # under the name of another node it adds nothing to the quorum, until this remedy gives it its own
+        is_renamed = waived >= COMING_BACK and self._shares_server_name(names[-1])
+        effects = self._gate.stopping(names)
+
+        forbidding = set(_FORBIDDING_IN_OUTAGE if is_outage else _FORBIDDING) - waived
+        if is_renamed:
+            forbidding.discard(Ground.QUORUM)
+        if effects.shared_stores and operation is Operation.RESTART:
+            # a remedy that repairs another blocker to the start, such as a certificate, leaves the shared store
+            forbidding.add(Ground.CONFIGURATION)
+        if effects.loses_only_positions:
+            forbidding.discard(Ground.MEMORY)  # the remedy names the loss, and ``fix`` wants it confirmed
+        for objection in objections:
+            if objection.ground in forbidding:
+                return replace(_refusing_step(operation, names, objection), heading=step.heading)
+
+        # ok-to-stop would refuse what this remedy is there to do
+        is_repair = step.operation is Operation.STOP and any(objection.ground in waived for objection in objections)
+        would_be_refused = is_outage or is_repair or is_renamed or effects.dangers
+        if would_be_refused or not self._gate.serves(names):
+            return None
+        remaining_objections = [objection for objection in objections if objection.ground not in waived]
+        return OkToStop(names, _condition_to_go_on(remaining_objections), heading=step.heading)
+
+    def _shares_server_name(self, name: str) -> bool:
+        """Tell whether a node runs under the same server name as another running node."""
+        server_names = {node.name: node.peer_name for node in self._cluster.nodes if node.is_up}
+        return list(server_names.values()).count(server_names.get(name, "")) > 1
 
     @cached_property
     def _holdings(self) -> Holdings:
         return Holdings(self._cluster)
 
     def _with_losses(self, remedy: Remedy) -> Remedy:
-        """Add as a cost what only the memory of the stopped nodes holds."""
-        steps = ((each.operation, each.node) for each in remedy.procedure if each.operation and each.node)
-        risks = self._holdings.lost_in_turn(steps)
-        lost = [each.words for each in risks if isinstance(each, OnlyCopy)]
-        if len(lost) > _MAX_LISTED:
-            lost[_MAX_LISTED:] = [f"{len(lost) - _MAX_LISTED} more (see {doctor_command('ok-to-stop')})"]
+        """Add to the costs of a remedy the data that exists only in the memory of the nodes that it stops.
+
+        A certain loss makes the remedy destructive. Without one, the first possible loss is named.
+        """
+        operations = ((step.operation, step.node) for step in remedy.procedure if step.operation and step.node)
+        risks = self._holdings.lost_in_turn(operations)
+        losses = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+        if len(losses) > _MAX_LISTED_LOSSES:
+            unlisted_count = len(losses) - _MAX_LISTED_LOSSES
+            losses[_MAX_LISTED_LOSSES:] = [f"{unlisted_count} more (see {doctor_command('ok-to-stop')})"]
+        if losses:
+            return replace(remedy, costs=(*remedy.costs, f"This loses {join_names(losses)}"), risk=Risk.DESTRUCTIVE)
         # without access to a server every remedy would have the same doubt: the report lists that only once
-        answering = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
-        doubts = (danger_words(each) for each in risks if isinstance(each, PossibleLoss) and each.node in answering)
-        if lost:
-            return replace(remedy, costs=(*remedy.costs, f"This loses {join_names(lost)}"), risk=Risk.DESTRUCTIVE)
-        return replace(remedy, costs=(*remedy.costs, *map(capitalised, islice(doubts, 1))))
+        answering_nodes = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
+        for risk in risks:
+            if isinstance(risk, PossibleLoss) and risk.node in answering_nodes:
+                return replace(remedy, costs=(*remedy.costs, capitalised(danger_words(risk))))
+        return remedy
 
 
 def _top_key(key: str) -> str:
     return key.partition(".")[0]
 
 
-def _refusal(operation: Operation, names: tuple[str, ...], objection: Objection) -> OkToStop:
-    """Return the decision against an operation on the last of some nodes."""
-    words = f"Do not {operation} {names[-1]} yet: {objection.clause}"
+def _refusing_step(operation: Operation, names: tuple[str, ...], objection: Objection) -> OkToStop:
+    """Return the ``ok-to-stop`` step that refuses an operation on the last node in ``names``."""
+    message = f"Do not {operation} {names[-1]} yet: {objection.clause}"
     if objection.advice not in {"", repair_advice()}:  # the reader has that report
-        words += f". {objection.advice}"
-    return OkToStop(names, refusal=words, causes=causes_of(objection.ground, names[-1]))
+        message += f". {objection.advice}"
+    return OkToStop(names, refusal=message, causes=causes_of(objection.ground, names[-1]))
 
 
-def _blocker(gate: OkToStop) -> Blocker:
+def _blocker_of(gate: OkToStop) -> Blocker:
     return Blocker(statements(gate.refusal), gate.causes)
 
 
 def _first_blocker(steps: Iterable[AnyStep]) -> Blocker | None:
-    return next((_blocker(step) for step in steps if isinstance(step, OkToStop) and step.refusal), None)
+    return next((_blocker_of(step) for step in steps if isinstance(step, OkToStop) and step.refusal), None)
 
 
 def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:
-    """Return for each step the nodes that are stopped once it has stopped its own; none for other steps."""
-    stopped: list[str] = []
-    found: list[tuple[str, ...]] = []
+    """Return for each step that stops or restarts a node all nodes that are down at that moment, with its own last.
+
+    The entry of any other step is empty.
+    """
+    still_stopped: list[str] = []
+    nodes_by_step: list[tuple[str, ...]] = []
     for step in steps:
-        others = [each for each in stopped if each != step.node]
-        found.append((*others, step.node) if step.operation in _STOPS and step.node is not None else ())
-        if step.operation not in {None, Operation.REMOVE}:
-            stopped = [*found[-1]] if step.operation is Operation.STOP else others
-    return found
+        other_nodes = [name for name in still_stopped if name != step.node]
+        down_during_step = (*other_nodes, step.node) if step.operation in _STOPS and step.node is not None else ()
+        nodes_by_step.append(down_during_step)
+        if step.operation is Operation.STOP:
+            still_stopped = list(down_during_step)
+        elif step.operation not in {None, Operation.REMOVE}:
+            still_stopped = other_nodes  # the node of this step runs again
+    return nodes_by_step
 
 
-def _doubt(objections: list[Objection]) -> str:
+def _condition_to_go_on(objections: list[Objection]) -> str:
+    """Return what the operator must accept if ``ok-to-stop`` raises the first of some doubts; empty without any."""
     if not objections:
         return ""
     if objections[0].ground is Ground.UNKNOWN:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Remedy, Risk
+from symphony_doctor.model.finding import Finding, Remedy, Risk
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.log import LogKind
 from symphony_doctor.model.lookup import items_of, logged_errors
@@ -41,6 +41,7 @@ def _nodes_of(reported: ReportedFinding, cluster: Cluster) -> list[Node]:
 
 
 def _circumstances(node: Node) -> Iterator[object]:
+    """Yield the facts about a node after whose change a remedy may work: its version, files, certificates and unit."""
     yield node.name
     if isinstance(node.version, Seen):
         yield node.version.value
@@ -57,39 +58,62 @@ def _circumstances(node: Node) -> Iterator[object]:
 
 
 def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffective: Ineffective) -> ReportedFinding:
-    """Say that a remedy did not help, quote the server's last error, and put the next remedy first."""
-    times = ineffective.get(reported.id)
-    if not times:
+    """Revise a finding if `fix` has applied one of its remedies in the same circumstances, without effect.
+
+    The detail then names the attempt and the server's last error. The untried remedies come first, and the tried ones
+    are left to the operator.
+    """
+    time_by_attempt = ineffective.get(reported.id)
+    if not time_by_attempt:
         return reported
     finding = reported.finding
-    applied_at = {remedy: times.get(attempt_key(reported, remedy, cluster), "") for remedy in finding.remedies}
+    applied_at = {
+        remedy: time_by_attempt.get(attempt_key(reported, remedy, cluster), "") for remedy in finding.remedies
+    }
     tried = [remedy for remedy in finding.remedies if applied_at[remedy]]
     if not tried:
         return reported
-    last = max(tried, key=applied_at.__getitem__)
-    moment = applied_at[last][:16].replace("T", " ")
-    sentences = [finding.detail, f"`fix` {_describe(last)} at {moment} UTC, and this finding stayed."]
-    for node in _nodes_of(reported, cluster):
+    last_tried = max(tried, key=lambda remedy: applied_at[remedy])
+    nodes = _nodes_of(reported, cluster)
+    detail = _detail_with_attempt(finding.detail, last_tried, applied_at[last_tried], nodes)
+    reported = replace(reported, finding=replace(finding, detail=detail))
+    # a node that is down loses nothing by another start, and its cause may be gone unseen
+    is_worth_repeating = all(node.is_down for node in nodes) and any(step.operation for step in last_tried.procedure)
+    if is_worth_repeating:
+        return reported
+    return reported.with_remedies((*_next_remedies(finding, tried), *map(_only_by_hand, tried)))
+
+
+def _detail_with_attempt(detail: str, remedy: Remedy, applied_at: str, nodes: list[Node]) -> str:
+    """Append to a finding's detail when `fix` applied a remedy, and the last error of the first node that has one."""
+    day_and_minute = applied_at[:16].replace("T", " ")
+    sentences = [detail, f"`fix` {_describe(remedy)} at {day_and_minute} UTC, and this finding stayed."]
+    for node in nodes:
         if error := _last_error(node):
-            if error not in finding.detail:
+            if error not in detail:
                 sentences.append(f"The last error of {node.name}: {error}")
             break
-    reported = replace(reported, finding=replace(finding, detail=" ".join(sentences)))
-    # a node that is down loses nothing by another attempt, and its cause may be gone unseen
-    if all(node.is_down for node in _nodes_of(reported, cluster)) and any(step.operation for step in last.procedure):
-        return reported
+    return " ".join(sentences)
 
+
+def _next_remedies(finding: Finding, tried: list[Remedy]) -> list[Remedy]:
+    """Return the remedies of a finding that were not tried, as choices for the operator.
+
+    If there is none, or the next one destroys data, the advice to read the log comes first.
+    """
     # a later remedy can have a condition that only a person knows
-    others = [replace(remedy, is_choice=True) for remedy in finding.remedies if remedy not in tried]
-    if all(remedy.is_last_resort for remedy in others):
-        others = [replace(remedy, is_last_resort=False) for remedy in others]  # nothing else is left
-    if finding.nodes and (not others or others[0].risk is Risk.DESTRUCTIVE):
+    remedies = [replace(remedy, is_choice=True) for remedy in finding.remedies if remedy not in tried]
+    if all(remedy.is_last_resort for remedy in remedies):
+        remedies = [replace(remedy, is_last_resort=False) for remedy in remedies]  # nothing else is left
+    lacks_harmless_remedy = not remedies or remedies[0].risk is Risk.DESTRUCTIVE
+    if finding.nodes and lacks_harmless_remedy:
         title = f"Look for the cause in the log of {join_names(finding.nodes)}"
-        others.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(200))))
-    return reported.with_remedies((*others, *map(_only_by_hand, tried)))
+        remedies.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(200))))
+    return remedies
 
 
 def _describe(remedy: Remedy) -> str:
+    """Return what `fix` did when it applied a remedy, such as ``restarted node2``."""
     operations = {step.operation for step in remedy.procedure if step.operation}
     if remedy.action or operations not in ({Operation.START}, {Operation.RESTART}):
         return "applied its repair"
@@ -98,7 +122,7 @@ def _describe(remedy: Remedy) -> str:
 
 
 def _only_by_hand(remedy: Remedy) -> Remedy:
-    """Return a remedy that `fix` does not apply, and that a person can still repeat."""
+    """Return a copy of a remedy that `fix` does not apply again. An operator can repeat it after removing the cause."""
     steps = (ByHand(heading="Remove the cause first"), *remedy.procedure)
     return Remedy(
         remedy.title,
@@ -116,10 +140,11 @@ def _only_by_hand(remedy: Remedy) -> Remedy:
 
 def _last_error(node: Node) -> str:
     """Return the fatal line of a server, else its last warning or error since its start; empty without one."""
-    lines = [(max(line.times, default=0.0), line.message) for line in logged_errors(node) if not line.is_routine]
+    timed_lines = [(max(line.times, default=0.0), line.message) for line in logged_errors(node) if not line.is_routine]
     for log in items_of(node.log):
         if log.fatal is not None:
             return log.fatal.text
         complaints = [event for event in log.events if event.count and event.kind not in _NOT_ERRORS]
-        lines += [(event.last_at or 0.0, event.text) for event in complaints]
-    return max(lines)[1] if lines else ""
+        timed_lines += [(event.last_at or 0.0, event.text) for event in complaints]
+    _, last_line = max(timed_lines, default=(0.0, ""))
+    return last_line

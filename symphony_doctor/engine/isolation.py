@@ -18,19 +18,19 @@ from msgspec import Struct
 T = TypeVar("T")
 
 PATIENCE = 6
-"""How many times its CPU time a function may take by the clock: it may wait for a busy host, but not for ever."""
+"""A function may take this many times its limit of CPU time by the wall clock, because the host can be busy."""
 
-_LAST_WRITE_SECONDS = 5.0
+_MAX_LAST_WRITE_SECONDS = 5.0
 """The wait for a write has a limit, so that a blocked standard error does not hold back the report."""
 
-_LONGEST = 300
-"""Characters of an error's own words that are passed on."""
+_MAX_MESSAGE_CHARACTERS = 300
+"""The length at which the message of an exception is cut."""
 
 
 class Failure(Struct, frozen=True):
-    """Why a function gave no value, in a sentence. ``error`` is ``None`` where it did not return.
+    """The reason why a function gave no value: it raised ``error``, or it timed out and ``error`` is ``None``.
 
-    ``seconds`` is how long it was waited for then.
+    After a timeout, ``seconds`` is how long the caller waited.
     """
 
     text: str
@@ -39,24 +39,26 @@ class Failure(Struct, frozen=True):
 
 
 def attempt_each(functions: Iterable[Callable[[], T]], seconds: float) -> tuple[T | Failure, ...]:
-    """Return what each function returns, or a ``Failure`` where it raises or does not return.
+    """Call the functions in order, and return for each its value, or a ``Failure`` if it raises or times out.
 
-    A function may use ``seconds`` of CPU time, so that a busy host fails none. One that waits is given up after
-    ``PATIENCE`` times as long.
+    A function may use ``seconds`` of CPU time, so that a busy host makes none fail. One that only waits is given up
+    after ``PATIENCE`` times as long.
 
-    They run one after the other in one thread, as a thread for each would cost more than most of them. One
-    that does not return is left behind with its thread, which Python cannot end, and the rest goes on in
-    another. As daemons they do not keep the process from ending. What is printed goes to standard error, as
-    standard output holds the report alone. What a thread prints that was left behind is discarded.
+    All functions run in one daemon thread, because a thread for each would cost more than most of them. Python
+    cannot end a thread. So if a function times out, its thread is abandoned, and the remaining functions run in a
+    new one.
+
+    What the functions print goes to standard error, because standard output is for the report alone. What an
+    abandoned thread prints is discarded.
     """
-    every = tuple(functions)
+    all_functions = tuple(functions)
     answers: list[T | Failure] = []
-    is_any_left_behind = False
-    output = _guarded(sys.stderr)
+    has_abandoned_thread = False
+    guarded_stderr = _guarded(sys.stderr)
     try:
-        with redirect_stdout(output), redirect_stderr(output):
-            while len(answers) < len(every):
-                batch = _Batch(every[len(answers) :])
+        with redirect_stdout(guarded_stderr), redirect_stderr(guarded_stderr):
+            while len(answers) < len(all_functions):
+                batch = _Batch(all_functions[len(answers) :])
                 try:
                     batch.start()
                     answers += batch.wait(seconds)
@@ -64,11 +66,12 @@ def attempt_each(functions: Iterable[Callable[[], T]], seconds: float) -> tuple[
                     batch.give_up()
                     raise
                 finally:
-                    is_any_left_behind |= batch.is_given_up
+                    has_abandoned_thread |= batch.is_given_up
     finally:
-        if is_any_left_behind:
+        if has_abandoned_thread:
+            # that thread can print at any later time, so the guards stay for the rest of the process
             sys.stdout = _guarded(sys.stdout)
-            sys.stderr = output
+            sys.stderr = guarded_stderr
     return tuple(answers)
 
 
@@ -126,56 +129,63 @@ class _Batch(threading.Thread, Generic[T]):
         self._answers: list[T | Failure] = []
         self._is_done = threading.Event()
         self._clock: int | None = None
-        self._began = 0.0
+        self._cpu_time_at_call = 0.0
         self.is_given_up = False
         self.writing = threading.RLock()
 
     def give_up(self) -> None:
         """Discard all further output of the thread, and wait for a write that it has already begun."""
         self.is_given_up = True
-        if self.writing.acquire(timeout=_LAST_WRITE_SECONDS):
+        if self.writing.acquire(timeout=_MAX_LAST_WRITE_SECONDS):
             self.writing.release()
 
     def wait(self, seconds: float) -> tuple[T | Failure, ...]:
-        """Return all answers, or those up to the first that does not come in time: a ``Failure``, and the last."""
-        pause = min(seconds / 10, 0.5)
-        answered = 0
-        pauses = 0
-        since = time.monotonic()
-        # counted by pauses, not by a clock: a suspended machine, or a stopped process, is no reason to give up
-        while not self._is_done.wait(pause):
-            if len(self._answers) > answered:
-                answered = len(self._answers)
-                pauses = 0
-                since = time.monotonic()
+        """Wait for the functions, and return their answers in order.
+
+        A function times out after ``seconds`` of CPU time, or after ``PATIENCE`` times as long by the wall clock. The
+        thread is then given up, and the answers end with a ``Failure`` for that function.
+        """
+        poll_seconds = min(seconds / 10, 0.5)
+        answer_count = 0
+        # polls are counted in place of seconds: a suspended machine, or a stopped process, is no reason to give up
+        polls_without_answer = 0
+        last_answer_at = time.monotonic()
+        while not self._is_done.wait(poll_seconds):
+            if len(self._answers) > answer_count:
+                # the next function has begun, and gets the full time
+                answer_count = len(self._answers)
+                polls_without_answer = 0
+                last_answer_at = time.monotonic()
                 continue
-            pauses += 1
+            polls_without_answer += 1
             if self._cpu_time() >= seconds:
-                limit = f"{seconds:g} s of CPU time"
-            elif pauses >= PATIENCE * seconds / pause:
-                limit = f"{PATIENCE * seconds:g} s"
+                exceeded_limit = f"{seconds:g} s of CPU time"
+            elif polls_without_answer >= PATIENCE * seconds / poll_seconds:
+                exceeded_limit = f"{PATIENCE * seconds:g} s"
             else:
-                continue
+                continue  # the function still has time
             self.give_up()
-            # what it still answers comes too late
-            before = tuple(self._answers[:answered])
-            return (*before, Failure(f"timed out after {limit}", seconds=time.monotonic() - since))
+            # an answer that arrives from here on comes too late
+            timely_answers = tuple(self._answers[:answer_count])
+            timeout = Failure(f"timed out after {exceeded_limit}", seconds=time.monotonic() - last_answer_at)
+            return (*timely_answers, timeout)
         return tuple(self._answers)
 
     def _cpu_time(self) -> float:
         """Return the seconds of CPU time that the present function has used; 0 where the system cannot tell."""
         try:
-            return time.clock_gettime(self._clock) - self._began if self._clock is not None else 0.0
+            return time.clock_gettime(self._clock) - self._cpu_time_at_call if self._clock is not None else 0.0
         except OSError:
             return 0.0  # the thread has just ended, and its last answer is there
 
     def _work(self) -> None:
+        """Call the functions in order, and collect their values or exceptions, until the thread is given up."""
         if hasattr(time, "pthread_getcpuclockid"):  # not on macOS
             self._clock = time.pthread_getcpuclockid(threading.get_ident())
         for function in self._functions:
             if self.is_given_up:
                 return
-            self._began = time.thread_time()
+            self._cpu_time_at_call = time.thread_time()
             try:
                 answer: T | Failure = function()
             except BaseException as error:  # noqa: BLE001 - whatever it is, the one who waits must hear of it
@@ -193,24 +203,27 @@ def log_traceback(error: BaseException) -> None:
 
 
 def describe(error: BaseException) -> str:
-    """Say what was raised and where, without values of variables: they may be anything."""
+    """Return what was raised and where. The values of variables are left out, because they may be anything."""
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if not _is_machinery(frame.filename)]
-    place = f" in {frames[-1].name}, line {frames[-1].lineno} of {PurePath(frames[-1].filename).name}" if frames else ""
-    return f"{describe_exception(error)}{place}"
+    if not frames:
+        return describe_exception(error)
+    innermost = frames[-1]
+    place = f"in {innermost.name}, line {innermost.lineno} of {PurePath(innermost.filename).name}"
+    return f"{describe_exception(error)} {place}"
 
 
 def _is_machinery(filename: str) -> bool:
-    """Tell the files that run and import the code of others from that code."""
-    # as the code has it: modules in an archive have another __file__
-    own = {each.__code__.co_filename for each in (_is_machinery, importlib.import_module)}
-    return filename in own or filename.startswith("<frozen importlib")
+    """Tell whether a file is this module or a part of importlib, which only call the third-party code."""
+    # the names come from code objects, because modules in an archive have another __file__
+    machinery_files = {function.__code__.co_filename for function in (_is_machinery, importlib.import_module)}
+    return filename in machinery_files or filename.startswith("<frozen importlib")
 
 
 def describe_exception(error: BaseException) -> str:
-    """Return type and words of an error, the words cut to what can be read."""
+    """Return the type and the message of an exception. A long message is cut."""
     try:
-        words = str(error)
-    except Exception:  # noqa: BLE001 - an error of somebody else need not even have words
-        words = ""
-    short = words if len(words) <= _LONGEST else f"{words[:_LONGEST]} …"
-    return f"{type(error).__name__}: {short}" if short else type(error).__name__
+        message = str(error)
+    except Exception:  # noqa: BLE001 - a third-party exception can have a broken __str__
+        message = ""
+    shortened = message if len(message) <= _MAX_MESSAGE_CHARACTERS else f"{message[:_MAX_MESSAGE_CHARACTERS]} …"
+    return f"{type(error).__name__}: {shortened}" if shortened else type(error).__name__

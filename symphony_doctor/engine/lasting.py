@@ -22,7 +22,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.finding import Finding, Gap, Severity, Subject
 from symphony_doctor.model.report import ReportedFinding, Status
 
-_MAX_NAMED: Final = 3
+_MAX_TITLES: Final = 3
 """Unconfirmed findings of one check whose titles a report shows."""
 
 CONFIGURATION: Final = frozenset({
@@ -42,40 +42,53 @@ def is_built_in(check: Check) -> bool:
 
 def is_confirmed(check: Check) -> bool:
     """Tell whether the findings of a check need a second sample."""
-    return check.must_last or (is_built_in(check) and not check.why_one_sample and not LIVE.isdisjoint(check.needs))
+    if check.must_last:
+        return True
+    reads_live_state = not LIVE.isdisjoint(check.needs)
+    return is_built_in(check) and not check.why_one_sample and reads_live_state
 
 
 def suspects(outcomes: Sequence[Outcome]) -> list[ReportedFinding]:
     """Return the warnings and errors that a second sample must confirm. A related finding follows its cause."""
-    codes = {each.check.code for each in outcomes if is_confirmed(each.check) and not each.check.must_last}
-    roots = (each for each in explain(outcomes) if each.cause is None)
-    return [each for each in roots if each.code in codes and each.severity > Severity.INFO]
+    checks = (outcome.check for outcome in outcomes)
+    codes = {check.code for check in checks if is_confirmed(check) and not check.must_last}
+    roots = (item for item in explain(outcomes) if item.cause is None)
+    return [root for root in roots if root.code in codes and root.severity > Severity.INFO]
 
 
 def refutes(second: Sequence[Outcome], first: Sequence[Outcome], found: Iterable[ReportedFinding]) -> bool:
-    """Tell whether the second sample has the evidence for a finding of the first one, and does not show it."""
-    before = {each.check.code: each for each in first}
-    judged = {each.check.code for each in second if _has_seen(each, before[each.check.code])}
-    again = {(each.id, each.finding.nodes, each.severity) for each in explain(second)}
-    return any(each.code in judged and (each.id, each.finding.nodes, each.severity) not in again for each in found)
+    """Tell whether one of the findings ``found`` in the first sample is gone or has changed in the second.
+
+    A check counts only if the second sample gave it all the evidence that the first one did.
+    """
+    first_by_code = {outcome.check.code: outcome for outcome in first}
+    judged_codes = {
+        outcome.check.code for outcome in second if _had_same_evidence(outcome, first_by_code[outcome.check.code])
+    }
+    in_second = {(item.id, item.finding.nodes, item.severity) for item in explain(second)}
+    judged_findings = (item for item in found if item.code in judged_codes)
+    return any((item.id, item.finding.nodes, item.severity) not in in_second for item in judged_findings)
 
 
 def with_passed(
     third: Sequence[Outcome], first: Sequence[Outcome], found: Sequence[ReportedFinding], cluster: Cluster
 ) -> Iterable[Outcome]:
-    """Yield the outcomes of the third sample, with a note on each finding of the first one that is gone.
+    """Yield the outcomes of the third sample, with a note on the findings ``found`` in the first one that are gone.
 
-    Without the note, a fault that comes and goes would leave no trace.
+    Without the note, a fault that comes and goes would leave no trace. If the third sample lacks the evidence, it does
+    not show that they are gone, and the check gets a gap instead.
     """
-    for now, before in zip(third, first, strict=True):
-        subjects = {each.subject for each in now.findings}
-        gone = [each.finding for each in found if each.code == now.check.code and each.finding.subject not in subjects]
-        if before.findings and not is_confirmed(now.check):
-            yield before
-        elif gone and _has_seen(now, before):
-            yield now.with_results((*now.findings, _note(gone)), (), cluster)
+    for latest, earliest in zip(third, first, strict=True):
+        if earliest.findings and not is_confirmed(latest.check):
+            yield earliest  # one sample is enough for this check, so its first findings stand
+            continue
+        present_subjects = {finding.subject for finding in latest.findings}
+        earlier_findings = (item.finding for item in found if item.code == latest.check.code)
+        gone_findings = [finding for finding in earlier_findings if finding.subject not in present_subjects]
+        if gone_findings and _had_same_evidence(latest, earliest):
+            yield latest.with_results((*latest.findings, _passed_note(gone_findings)), (), cluster)
         else:
-            yield now.with_results(now.findings, _gaps(gone), cluster)
+            yield latest.with_results(latest.findings, _unconfirmed_gap(gone_findings), cluster)
 
 
 def run_lasting(
@@ -85,78 +98,100 @@ def run_lasting(
     deadline: float = DEADLINE,
     parameters: Mapping[str, Mapping[str, float]] | None = None,
 ) -> tuple[Outcome, ...]:
-    """Run the checks. Of those with ``must_last``, keep only findings whose subject the earlier sample shows too.
+    """Run the checks, and of those with ``must_last`` keep only the findings that the earlier sample shows too.
 
-    A finding needs no second sample if a certain one explains it.
+    A healthy cluster shows such findings for a moment. The earlier sample is ``cluster.earlier``. Without it, the
+    findings become gaps. A finding needs no confirmation if a warning or error of another kind of check explains it.
     """
     outcomes = run(checks, cluster, deadline=deadline, parameters=parameters)
-    if not any(each.check.must_last and each.findings for each in outcomes):
+    if not any(outcome.check.must_last and outcome.findings for outcome in outcomes):
         return outcomes
-    doubts = _doubts(outcomes)
-    before: dict[str, Outcome] = {}
+    subjects_by_code = _subjects_to_confirm(outcomes)
+    earlier_by_code: dict[str, Outcome] = {}
     if isinstance(cluster.earlier, Seen):
-        doubtful = (each.check for each in outcomes if each.check.code in doubts)
-        earlier = run(doubtful, cluster.earlier.value, deadline=deadline, parameters=parameters)
-        before = {each.check.code: each for each in earlier}
-    return tuple(
-        _lasting(each, doubts[code], before.get(code), cluster) if (code := each.check.code) in doubts else each
-        for each in outcomes
-    )
+        checks_to_repeat = (outcome.check for outcome in outcomes if outcome.check.code in subjects_by_code)
+        earlier_outcomes = run(checks_to_repeat, cluster.earlier.value, deadline=deadline, parameters=parameters)
+        earlier_by_code = {outcome.check.code: outcome for outcome in earlier_outcomes}
+    confirmed = []
+    for outcome in outcomes:
+        code = outcome.check.code
+        if code in subjects_by_code:
+            confirmed.append(
+                _with_confirmed_findings(outcome, subjects_by_code[code], earlier_by_code.get(code), cluster)
+            )
+        else:
+            confirmed.append(outcome)
+    return tuple(confirmed)
 
 
 def unconfirmed(outcomes: Iterable[Outcome]) -> tuple[Check, ...]:
     """Return the checks that need a second sample. With ``must_last``, evidence that was changing counts too."""
-    return tuple(
-        each.check
-        for each in outcomes
-        if any(
-            gap.missing.reason is Reason.UNCONFIRMED
-            or (each.check.must_last and gap.missing.state is State.CONTRADICTORY)
-            for gap in each.result.gaps
-        )
-    )
+    return tuple(outcome.check for outcome in outcomes if _needs_second_sample(outcome))
 
 
-def _doubts(outcomes: Sequence[Outcome]) -> dict[str, set[Subject]]:
-    """Return the subjects of the findings that must last, by the code of their check."""
-    codes = {each.check.code for each in outcomes if each.check.must_last}
-    findings = {each.id: each for each in explain(outcomes)}
-    doubts: dict[str, set[Subject]] = {}
-    for each in findings.values():
-        root = each
-        while root.code in codes and root.cause is not None:
-            root = findings[root.cause]
-        if each.code in codes and (root.code in codes or root.severity is Severity.INFO):
-            doubts.setdefault(each.code, set()).add(each.finding.subject)
-    return doubts
+def _needs_second_sample(outcome: Outcome) -> bool:
+    gaps = outcome.result.gaps
+    if any(gap.missing.reason is Reason.UNCONFIRMED for gap in gaps):
+        return True
+    return outcome.check.must_last and any(gap.missing.state is State.CONTRADICTORY for gap in gaps)
 
 
-def _lasting(now: Outcome, doubts: set[Subject], before: Outcome | None, cluster: Cluster) -> Outcome:
-    unseen = doubts - {each.subject for each in before.findings} if before is not None else doubts
-    kept = [each for each in now.findings if each.subject not in unseen]
-    new = [each for each in now.findings if each.subject in unseen]
-    # a sample that lacked the evidence does not show that the finding was absent
-    is_refuted = before is not None and _has_seen(before, now, {Reason.ONE_SAMPLE, Reason.UNCONFIRMED})
-    return now.with_results(kept, () if is_refuted else _gaps(new), cluster)
+def _subjects_to_confirm(outcomes: Sequence[Outcome]) -> dict[str, set[Subject]]:
+    """Return the subjects of the ``must_last`` findings that a second sample must confirm, by the code of their check.
+
+    A finding is certain, and left out, if a warning or error of a check without ``must_last`` explains it.
+    """
+    must_last_codes = {outcome.check.code for outcome in outcomes if outcome.check.must_last}
+    by_id = {item.id: item for item in explain(outcomes)}
+    subjects_by_code: dict[str, set[Subject]] = {}
+    for item in by_id.values():
+        if item.code not in must_last_codes:
+            continue
+        # follow the causes up to the first one that is of another kind of check
+        cause = item
+        while cause.code in must_last_codes and cause.cause is not None:
+            cause = by_id[cause.cause]
+        has_certain_cause = cause.code not in must_last_codes and cause.severity is not Severity.INFO
+        if not has_certain_cause:
+            subjects_by_code.setdefault(item.code, set()).add(item.finding.subject)
+    return subjects_by_code
 
 
-def _has_seen(one: Outcome, other: Outcome, ignored: Collection[Reason] = ()) -> bool:
-    """Tell whether a check had all the evidence in one sample that it had in the other."""
-    lacking = {gap.node for gap in one.result.gaps if gap.missing.reason not in ignored}
-    return one.result.status is not Status.CRASHED and lacking <= {gap.node for gap in other.result.gaps}
+def _with_confirmed_findings(
+    latest: Outcome, subjects_to_confirm: set[Subject], earlier: Outcome | None, cluster: Cluster
+) -> Outcome:
+    """Remove from an outcome the findings on ``subjects_to_confirm`` that the ``earlier`` outcome does not have.
+
+    They leave a gap if there is no earlier outcome, or if it lacked the evidence to show that they were absent.
+    """
+    earlier_subjects = {finding.subject for finding in earlier.findings} if earlier is not None else set()
+    new_subjects = subjects_to_confirm - earlier_subjects
+    confirmed_findings = [finding for finding in latest.findings if finding.subject not in new_subjects]
+    new_findings = [finding for finding in latest.findings if finding.subject in new_subjects]
+    ignored_reasons = {Reason.ONE_SAMPLE, Reason.UNCONFIRMED}
+    were_absent = earlier is not None and _had_same_evidence(earlier, latest, ignored_reasons)
+    gaps = () if were_absent else _unconfirmed_gap(new_findings)
+    return latest.with_results(confirmed_findings, gaps, cluster)
 
 
-def _gaps(findings: Sequence[Finding]) -> Iterable[Gap]:
+def _had_same_evidence(outcome: Outcome, reference: Outcome, ignored_reasons: Collection[Reason] = ()) -> bool:
+    """Tell whether a check did not crash in ``outcome``, and had gaps only on nodes with gaps in ``reference`` too."""
+    nodes_with_gaps = {gap.node for gap in outcome.result.gaps if gap.missing.reason not in ignored_reasons}
+    nodes_with_gaps_in_reference = {gap.node for gap in reference.result.gaps}
+    return outcome.result.status is not Status.CRASHED and nodes_with_gaps <= nodes_with_gaps_in_reference
+
+
+def _unconfirmed_gap(findings: Sequence[Finding]) -> Iterable[Gap]:
     if findings:
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=_titles(findings)))
 
 
-def _note(findings: Sequence[Finding]) -> Finding:
+def _passed_note(findings: Sequence[Finding]) -> Finding:
     title = f"Some seconds earlier: {_titles(findings)}"
     detail = "The newest sample no longer has this finding. Use --watch to see whether it returns."
     return Finding(title, detail, Subject("cluster", "passing state"), (), (), (), Severity.INFO)
 
 
 def _titles(findings: Sequence[Finding]) -> str:
-    more = f" (and {len(findings) - _MAX_NAMED:,} more)" if len(findings) > _MAX_NAMED else ""
-    return "; ".join(each.title for each in findings[:_MAX_NAMED]) + more
+    more = f" (and {len(findings) - _MAX_TITLES:,} more)" if len(findings) > _MAX_TITLES else ""
+    return "; ".join(finding.title for finding in findings[:_MAX_TITLES]) + more

@@ -50,49 +50,58 @@ class Loaded(Struct, frozen=True):
     @property
     def catalogue(self) -> tuple[Check, ...]:
         """Return the checks of all commands, sorted by code."""
-        return tuple(sorted((*self.checks, *self.of_probe), key=lambda each: each.code))
+        return tuple(sorted((*self.checks, *self.of_probe), key=lambda check: check.code))
 
 
 def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded:
-    """Import every provider and collect its checks; the first check with a code keeps it.
+    """Import every provider, and return its checks together with all that could not be loaded.
 
-    A module that takes longer than ``deadline`` seconds of CPU time to import is broken as one that raises is.
+    Of two checks with the same code or name, the first is used. A module fails if its import raises, or takes more
+    than ``deadline`` seconds of CPU time. A provider without checks and without actions is a failure too.
     """
-    checks: dict[str, Check] = {}
-    names: dict[str, str] = {}
-    broken: list[LoadFailure] = []
+    registry = _CheckRegistry()
     for provider in providers:
-        is_empty = True
-        for item in _modules(provider, deadline):
-            if isinstance(item, LoadFailure):
-                broken.append(item)
-                is_empty = False
+        has_content = False
+        for module in _import_modules(provider, deadline):
+            if isinstance(module, LoadFailure):
+                registry.failures.append(module)
+                has_content = True  # its error says more than that it has no checks
                 continue
-            is_empty = is_empty and not any(isinstance(value, Action) for value in vars(item).values())
-            for check in _checks_of(item):
-                is_empty = False
-                taken = _taken(check, checks, names)
-                if taken is None:
-                    checks[check.code] = replace(check, origin=provider.origin)
-                    names[check.name] = check.code
-                elif taken:
-                    broken.append(LoadFailure(provider.origin, taken))
-        if is_empty:
-            broken.append(LoadFailure(provider.origin, "it contains no checks"))
-    every = [checks[code] for code in sorted(checks)]
-    of_probe = tuple(each for each in every if Kind.PROBE in each.needs)
-    return Loaded(tuple(each for each in every if Kind.PROBE not in each.needs), tuple(broken), of_probe)
+            checks = _checks_of(module)
+            for check in checks:
+                registry.add(check, provider.origin)
+            has_actions = any(isinstance(value, Action) for value in vars(module).values())
+            if checks or has_actions:
+                has_content = True
+        if not has_content:
+            registry.failures.append(LoadFailure(provider.origin, "it contains no checks"))
+    all_checks = [registry.by_code[code] for code in sorted(registry.by_code)]
+    ordinary_checks = tuple(check for check in all_checks if Kind.PROBE not in check.needs)
+    probe_checks = tuple(check for check in all_checks if Kind.PROBE in check.needs)
+    return Loaded(ordinary_checks, tuple(registry.failures), probe_checks)
 
 
-def _taken(check: Check, checks: dict[str, Check], names: dict[str, str]) -> str | None:
-    """Say who has the check's code or name; nothing where it is the very same check, met a second time."""
-    other = checks.get(check.code)
-    if other is not None:
-        is_same = other.function is check.function
-        return "" if is_same else f"code {check.code} already belongs to a check of {other.origin}"
-    if check.name in names:
-        return f"name {check.name} of {check.code} already belongs to {names[check.name]}"
-    return None
+class _CheckRegistry:
+    """The checks that were loaded so far, each with a unique code and name, and the failures."""
+
+    def __init__(self) -> None:
+        self.by_code: dict[str, Check] = {}
+        self.failures: list[LoadFailure] = []
+        self._code_by_name: dict[str, str] = {}
+
+    def add(self, check: Check, origin: str) -> None:
+        """Register a check, or a failure if its code or name is taken. Meeting the same check again is harmless."""
+        same_code = self.by_code.get(check.code)
+        if same_code is not None:
+            if same_code.function is not check.function:
+                error = f"code {check.code} already belongs to a check of {same_code.origin}"
+                self.failures.append(LoadFailure(origin, error))
+        elif check.name in self._code_by_name:
+            error = f"name {check.name} of {check.code} already belongs to {self._code_by_name[check.name]}"
+            self.failures.append(LoadFailure(origin, error))
+        else:
+            self.by_code[check.code] = replace(check, origin=origin)
+            self._code_by_name[check.name] = check.code
 
 
 class LoadedActions(Struct, frozen=True):
@@ -103,80 +112,96 @@ class LoadedActions(Struct, frozen=True):
 
 
 def load_actions(providers: Iterable[Provider]) -> LoadedActions:
-    """Collect the actions of every provider, as its checks are; the first action with a name keeps it."""
+    """Import every provider, and return its repair actions together with all that could not be loaded.
+
+    Of two different actions with the same name, the first is used. One action may appear in several modules.
+    """
     actions: dict[str, Action] = {}
-    broken: list[LoadFailure] = []
+    failures: list[LoadFailure] = []
     for provider in providers:
-        for item in _modules(provider, DEADLINE):
-            if isinstance(item, LoadFailure):
-                broken.append(item)
+        for module in _import_modules(provider, DEADLINE):
+            if isinstance(module, LoadFailure):
+                failures.append(module)
                 continue
-            for name, value in sorted(vars(item).items()):
-                if not isinstance(value, Action) or name.startswith("_"):
-                    continue
-                taken = actions.get(value.name)
-                if taken is None:
-                    actions[value.name] = replace(adapted_action(value, RepairRefused), origin=provider.origin)
-                elif inspect.unwrap(taken.apply) is not inspect.unwrap(value.apply):
-                    broken.append(
-                        LoadFailure(provider.origin, f"action {value.name} already belongs to {taken.origin}")
-                    )
-    return LoadedActions(actions, tuple(broken))
+            for action in _actions_of(module):
+                registered = actions.get(action.name)
+                if registered is None:
+                    actions[action.name] = replace(adapted_action(action, RepairRefused), origin=provider.origin)
+                elif inspect.unwrap(registered.apply) is not inspect.unwrap(action.apply):
+                    error = f"action {action.name} already belongs to {registered.origin}"
+                    failures.append(LoadFailure(provider.origin, error))
+    return LoadedActions(actions, tuple(failures))
 
 
-def _checks_of(module: ModuleType) -> Iterator[Check]:
-    found = {name: value for name, value in vars(module).items() if isinstance(value, Check)}
-    return (found[name] for name in sorted(found) if not name.startswith("_"))
+def _actions_of(module: ModuleType) -> list[Action]:
+    """Return the actions among the public attributes of a module, sorted by the name of the attribute."""
+    attributes = sorted(vars(module).items())
+    return [value for name, value in attributes if isinstance(value, Action) and not name.startswith("_")]
 
 
-def _modules(provider: Provider, deadline: float) -> Iterator[ModuleType | LoadFailure]:
+def _checks_of(module: ModuleType) -> list[Check]:
+    """Return the checks among the public attributes of a module, sorted by the name of the attribute."""
+    checks = {name: value for name, value in vars(module).items() if isinstance(value, Check)}
+    return [checks[name] for name in sorted(checks) if not name.startswith("_")]
+
+
+def _import_modules(provider: Provider, deadline: float) -> Iterator[ModuleType | LoadFailure]:
     if provider.directory is not None:
         _install_package(provider.module, provider.directory)
-    return _imported(provider, [provider.module], deadline)
+    return _import_with_submodules(provider, [provider.module], deadline)
 
 
-def _imported(provider: Provider, names: list[str], deadline: float) -> Iterator[ModuleType | LoadFailure]:
-    modules = attempt_each((partial(importlib.import_module, name) for name in names), deadline)
-    for name, imported in zip(names, modules, strict=True):
-        module = _usable(provider, name, imported)
+def _import_with_submodules(
+    provider: Provider, names: list[str], deadline: float
+) -> Iterator[ModuleType | LoadFailure]:
+    """Import some modules of a provider, and yield each module or its failure. A package's public modules follow it.
+
+    Only the built-in checks are searched at every depth. The subfolders of other providers can hold their tests.
+    """
+    results = attempt_each((partial(importlib.import_module, name) for name in names), deadline)
+    for name, result in zip(names, results, strict=True):
+        module = _validate_module(provider, name, result)
         yield module
-        # the folders of other providers can hold their tests
-        if provider.module in {name, GROUP} and not isinstance(module, LoadFailure) and hasattr(module, "__path__"):
-            inner = sorted(info.name for info in pkgutil.iter_modules(module.__path__) if not info.name.startswith("_"))
-            yield from _imported(provider, [f"{module.__name__}.{each}" for each in inner], deadline)
+        may_descend = provider.module in {name, GROUP}
+        if may_descend and not isinstance(module, LoadFailure) and hasattr(module, "__path__"):
+            children = sorted(info.name for info in pkgutil.iter_modules(module.__path__))
+            public_children = [f"{module.__name__}.{child}" for child in children if not child.startswith("_")]
+            yield from _import_with_submodules(provider, public_children, deadline)
 
 
-def _usable(provider: Provider, name: str, imported: ModuleType | Failure) -> ModuleType | LoadFailure:
+def _validate_module(provider: Provider, name: str, imported: ModuleType | Failure) -> ModuleType | LoadFailure:
+    """Return an imported module, or a failure if its import failed, or if it needs a newer version of the check API."""
     label = name if provider.directory is None else f"{name.rpartition('.')[2]}.py"
     if isinstance(imported, Failure):
-        return LoadFailure(provider.origin, f"{label} {_why(imported)}")
-    wanted = vars(imported).get("API_VERSION", api.VERSION)
-    if not isinstance(wanted, int):
-        return LoadFailure(provider.origin, f"{label}: API_VERSION is {wanted!r}; expected a whole number")
-    if wanted > api.VERSION:
+        return LoadFailure(provider.origin, f"{label} {_describe_import_failure(imported)}")
+    needed_version = vars(imported).get("API_VERSION", api.VERSION)
+    if not isinstance(needed_version, int):
+        return LoadFailure(provider.origin, f"{label}: API_VERSION is {needed_version!r}; expected a whole number")
+    if needed_version > api.VERSION:
         return LoadFailure(
             provider.origin,
-            f"{label} needs version {wanted} of the check API, but this doctor has version {api.VERSION}. "
+            f"{label} needs version {needed_version} of the check API, but this doctor has version {api.VERSION}. "
             "Use a newer symphony-doctor",
         )
     return imported
 
 
-def _why(failure: Failure) -> str:
+def _describe_import_failure(failure: Failure) -> str:
+    """Return why a module cannot be imported. If the check API lacks a name, advise a newer doctor."""
     error = failure.error
-    if error is None:
-        return f"cannot be imported: {failure.text}"
     if isinstance(error, ImportError) and error.name == api.__name__:
+        message_without_path, _, _ = error.msg.partition(" (")
         return (
-            f"cannot be imported: {error.msg.partition(' (')[0]}. Version {api.VERSION} of the check API does not "
+            f"cannot be imported: {message_without_path}. Version {api.VERSION} of the check API does not "
             "have it. Try a newer symphony-doctor"
         )
-    # the words of a syntax error name file and line by themselves
-    what = describe_exception(error) if isinstance(error, SyntaxError) else failure.text
-    return f"cannot be imported: {what}"
+    # the message of a syntax error names the file and the line by itself
+    reason = describe_exception(error) if isinstance(error, SyntaxError) else failure.text
+    return f"cannot be imported: {reason}"
 
 
 def _install_package(name: str, directory: Path) -> None:
+    """Make a directory importable as the package ``name``, unless that package exists already."""
     if name in sys.modules:
         return
     spec = ModuleSpec(name, loader=None, is_package=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from math import inf
 from typing import Final
 
@@ -16,52 +17,58 @@ from symphony_doctor.model.log import Log, LogEvent, LogKind
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.overview import Moment, MomentKind
 
-_POOL: Final = 2
-"""Routes that make a pool: one alone may be refused yet."""
+_MIN_ROUTES_OF_POOL: Final = 2
+"""The number of new routes that ends a complaint. A single route may still be refused."""
 
 
 def moments_of(cluster: Cluster) -> tuple[Moment, ...]:
     """Return all moments by time, and those without a time at the end."""
-    every = (moment for node in cluster.nodes for moment in _of_node(node))
-    return tuple(sorted(every, key=lambda each: inf if each.at is None else each.at))
+    moments = chain.from_iterable(map(_moments_of_node, cluster.nodes))
+    return tuple(sorted(moments, key=lambda moment: inf if moment.at is None else moment.at))
 
 
-def _of_node(node: Node) -> Iterator[Moment]:
+def _moments_of_node(node: Node) -> Iterator[Moment]:
+    """Yield the moments in a node's logs. Add the start and the last reload that its running server reports."""
     logs = items_of(node.log)
     for log in logs:
-        yield from _of_log(node.name, log)
-    if isinstance(node.server, Seen):
-        where = node.server.where
-        server = node.server.value
-        starts = [log.started_at for log in logs if log.started_at is not None]
-        if not any(abs(each - server.started_at) <= timing.SAME_START for each in starts):
-            yield _moment(node.name, MomentKind.STARTED, server.started_at, where)
-        if was_reloaded(node):
-            yield _moment(node.name, MomentKind.RELOADED, server.config_loaded_at, where)
+        yield from _moments_of_log(node.name, log)
+    if not isinstance(node.server, Seen):
+        return
+    server = node.server.value
+    logged_starts = [log.started_at for log in logs if log.started_at is not None]
+    is_start_logged = any(abs(start - server.started_at) <= timing.SAME_START for start in logged_starts)
+    if not is_start_logged:
+        yield _moment(node.name, MomentKind.STARTED, server.started_at, node.server.where)
+    if was_reloaded(node):
+        yield _moment(node.name, MomentKind.RELOADED, server.config_loaded_at, node.server.where)
 
 
-def _of_log(node: str, log: Log) -> Iterator[Moment]:
-    for kind, at in (
-        (MomentKind.STARTED, log.started_at),
-        (MomentKind.QUORUM_REACHED, log.quorum_at),
-        (MomentKind.QUORUM_LOST, log.quorum_lost_at),
-        (MomentKind.STOPPED, log.last_at if log.stopped else None),
-    ):
-        if at is not None:
-            yield _moment(node, kind, at, log.path)
+def _moments_of_log(node: str, log: Log) -> Iterator[Moment]:
+    """Yield the start, the quorum changes, the stop, the complaints and the fatal error that a log contains."""
+    time_by_kind = {
+        MomentKind.STARTED: log.started_at,
+        MomentKind.QUORUM_REACHED: log.quorum_at,
+        MomentKind.QUORUM_LOST: log.quorum_lost_at,
+        MomentKind.STOPPED: log.last_at if log.stopped else None,
+    }
+    for kind, happened_at in time_by_kind.items():
+        if happened_at is not None:
+            yield _moment(node, kind, happened_at, log.path)
     for event in log.events:
         # the meta group elects a leader at each start
-        if event.kind is not LogKind.META_LEADER or event.count > 1:
-            yield _complaint(node, event)
+        is_normal_election = event.kind is LogKind.META_LEADER and event.count <= 1
+        if not is_normal_election:
+            yield _moment_of_event(node, event)
     if log.fatal is not None:
         yield replace(_moment(node, MomentKind.FATAL, log.fatal.at, log.fatal.where), text=log.fatal.text)
 
 
-def _moment(node: str, kind: MomentKind, at: float | None, where: str) -> Moment:
-    return Moment(at, at, node, kind, where)
+def _moment(node: str, kind: MomentKind, happened_at: float | None, where: str) -> Moment:
+    return Moment(happened_at, happened_at, node, kind, where)
 
 
-def _complaint(node: str, event: LogEvent) -> Moment:
+def _moment_of_event(node: str, event: LogEvent) -> Moment:
+    """Return the period in which a log repeats an event. It is over if the event has ceased, or routes are back."""
     return Moment(
         at=event.last_at if event.first_at is None else event.first_at,
         until=event.last_at,
@@ -70,5 +77,5 @@ def _complaint(node: str, event: LogEvent) -> Moment:
         where=event.where,
         text=event.text,
         count=event.count or event.total,
-        is_over=event.count == 0 or event.routes_since >= _POOL,
+        is_over=event.count == 0 or event.routes_since >= _MIN_ROUTES_OF_POOL,
     )

@@ -1,7 +1,7 @@
-"""Takes findings that are known out of a report, and keeps account of them.
+"""Moves the findings that the operator has muted out of a report, and records what each mute has done.
 
-What a muted finding explains stays folded beneath it. A mute is over after its last day, and where the finding, or what
-it explains, is worse than it was when it was muted: what is muted once is not muted whatever becomes of it.
+The findings that a muted finding explains are muted with it. A mute ends after its last day. It also does not apply
+if the finding, or one that it explains, has become worse than the severity that was muted.
 """
 
 from __future__ import annotations
@@ -20,87 +20,115 @@ from symphony_doctor.model.report import MuteResult, MuteState, Report, Reported
 
 
 def mute(report: Report, checks: Iterable[Check], mutes: Iterable[Mute]) -> Report:
-    """Return the report with the findings that are muted in ``muted``, and what became of each mute in ``mutes``."""
-    every = tuple(mutes)
-    if not every:
+    """Move the findings that ``mutes`` name, and all that these explain, from ``findings`` of a report to ``muted``.
+
+    A mute applies up to its own severity, or else the default severity of its check. The report's ``mutes`` then
+    list what each one has done.
+    """
+    all_mutes = tuple(mutes)
+    if not all_mutes:
         return report
-    usual = {check.code: check.severity for check in checks}
-    day = datetime.fromtimestamp(report.generated_at, UTC).date()
-    trees = _Trees(report.findings)
-    limits = {each: each.severity or usual.get(each.code, Severity.INFO) for each in every}
-    done = tuple(_apply(each, limits, report, trees, day) for each in every)
-    gone = {item.id for each in done for id_ in each.findings for item in trees.below(id_)}
+    default_severities = {check.code: check.severity for check in checks}
+    max_severities = {entry: entry.severity or default_severities.get(entry.code, Severity.INFO) for entry in all_mutes}
+    today = datetime.fromtimestamp(report.generated_at, UTC).date()
+    trees = _CauseTrees(report.findings)
+    results = tuple(_apply_mute(entry, max_severities, report, trees, today) for entry in all_mutes)
+    muted_ids: set[str] = set()
+    for result in results:
+        for finding_id in result.findings:
+            muted_ids.update(item.id for item in trees.below(finding_id))
     return replace(
         report,
-        findings=tuple(item for item in report.findings if item.id not in gone),
-        muted=tuple(item for item in report.findings if item.id in gone),
-        mutes=done,
+        findings=tuple(item for item in report.findings if item.id not in muted_ids),
+        muted=tuple(item for item in report.findings if item.id in muted_ids),
+        mutes=results,
     )
 
 
 def has_mute(item: ReportedFinding, mutes: Iterable[Mute]) -> bool:
     """Tell whether a mute names a finding, so that the operator knows it."""
-    return any(each.code == item.code and _is_meant(each, item.finding.subject) for each in mutes)
+    return any(entry.code == item.code and _names_subject(entry, item.finding.subject) for entry in mutes)
 
 
-class _Trees:
+class _CauseTrees:
     """Findings with all that they explain."""
 
     def __init__(self, findings: tuple[ReportedFinding, ...]) -> None:
         self._by_id = {item.id: item for item in findings}
         self._children = by_key((item.cause, item.id) for item in findings if item.cause is not None)
 
-    def below(self, id_: str) -> Iterator[ReportedFinding]:
+    def below(self, finding_id: str) -> Iterator[ReportedFinding]:
         """Yield a finding and all that it explains, each once."""
-        pending = [id_]
-        seen = {id_}
+        pending = [finding_id]
+        seen = {finding_id}
         while pending:
-            at = pending.pop()
-            yield self._by_id[at]
-            fresh = [child for child in self._children.get(at, ()) if child not in seen]
-            seen.update(fresh)
-            pending += fresh
+            current_id = pending.pop()
+            yield self._by_id[current_id]
+            unseen_children = [child for child in self._children.get(current_id, ()) if child not in seen]
+            seen.update(unseen_children)
+            pending += unseen_children
 
 
-def _apply(each: Mute, limits: Mapping[Mute, Severity], report: Report, trees: _Trees, day: date) -> MuteResult:
-    limit = limits[each]
-    found = [
-        item
-        for item in report.findings
-        if item.code == each.code
-        and (_is_meant(each, item.finding.subject) or _is_meant_with_others(each, item, limits, trees, day))
-    ]
-    if day > each.until:
-        return MuteResult(each, MuteState.EXPIRED, limit, (), tuple(item.id for item in found))
-    if not found:
-        decided = any(
-            result.code == each.code and result.status in {Status.PASSED, Status.FAILED} for result in report.results
-        )
-        return MuteResult(each, MuteState.UNUSED if decided else MuteState.UNDECIDED, limit, (), ())
-    worse = {item.id: None for item in found if any(below.severity > limit for below in trees.below(item.id))}
-    return MuteResult(
-        each,
-        MuteState.WORSE if worse else MuteState.ACTIVE,
-        limit,
-        tuple(item.id for item in found if item.id not in worse),
-        tuple(worse),
-    )
+def _apply_mute(
+    entry: Mute, max_severities: Mapping[Mute, Severity], report: Report, trees: _CauseTrees, today: date
+) -> MuteResult:
+    """Return the state of one mute, with the findings that it hides and those that it names but does not hide.
+
+    An expired mute hides nothing. Neither is a finding hidden if it, or one that it explains, is worse than the mute's
+    severity in ``max_severities``.
+    """
+    max_severity = max_severities[entry]
+
+    def is_named(item: ReportedFinding) -> bool:
+        if _names_subject(entry, item.finding.subject):
+            return True
+        return _covers_merged_finding(entry, item, max_severities, trees, today)
+
+    named_ids = tuple(item.id for item in report.findings if item.code == entry.code and is_named(item))
+    if today > entry.until:
+        return MuteResult(entry, MuteState.EXPIRED, max_severity, (), named_ids)
+    if not named_ids:
+        # only a check that ran to its end shows that the mute is not needed
+        statuses = (result.status for result in report.results if result.code == entry.code)
+        has_check_decided = any(status in {Status.PASSED, Status.FAILED} for status in statuses)
+        state = MuteState.UNUSED if has_check_decided else MuteState.UNDECIDED
+        return MuteResult(entry, state, max_severity, (), ())
+    hidden_ids = []
+    worse_ids = []
+    for finding_id in named_ids:
+        if any(item.severity > max_severity for item in trees.below(finding_id)):
+            worse_ids.append(finding_id)
+        else:
+            hidden_ids.append(finding_id)
+    state = MuteState.WORSE if worse_ids else MuteState.ACTIVE
+    return MuteResult(entry, state, max_severity, tuple(hidden_ids), tuple(dict.fromkeys(worse_ids)))
 
 
-def _is_meant_with_others(
-    each: Mute, item: ReportedFinding, limits: Mapping[Mute, Severity], trees: _Trees, day: date
+def _covers_merged_finding(
+    entry: Mute, item: ReportedFinding, max_severities: Mapping[Mute, Severity], trees: _CauseTrees, today: date
 ) -> bool:
-    """Tell whether a mute is for a former subject of a finding, and mutes that still apply are for all the others."""
-    former = item.finding.former_subjects
-    if not any(_is_meant(each, subject) for subject in former):
+    """Tell whether a mute, together with others, covers a finding that stands for several ``former_subjects``.
+
+    The mute must name one of these subjects, and each of the rest must be named by a mute that still applies.
+    """
+    former_subjects = item.finding.former_subjects
+    if not any(_names_subject(entry, subject) for subject in former_subjects):
         return False
-    worst = max(below.severity for below in trees.below(item.id))
-    valid = [other for other in limits if other.code == item.code and day <= other.until and worst <= limits[other]]
-    return all(any(_is_meant(other, subject) for other in (each, *valid)) for subject in former)
+    worst_severity = max(related.severity for related in trees.below(item.id))
+    applying_mutes = [entry]
+    for other, max_severity in max_severities.items():
+        if other.code == item.code and today <= other.until and worst_severity <= max_severity:
+            applying_mutes.append(other)
+
+    def is_muted(subject: Subject) -> bool:
+        return any(_names_subject(other, subject) for other in applying_mutes)
+
+    return all(map(is_muted, former_subjects))
 
 
-def _is_meant(each: Mute, subject: Subject) -> bool:
+def _names_subject(entry: Mute, subject: Subject) -> bool:
+    """Tell whether the account and the wildcard pattern of a mute match a subject."""
     account = account_of(subject)
     # brackets are no pattern: they stand in addresses
-    pattern = each.object.replace("[", "[[]")
-    return (each.account is None or each.account == account) and fnmatchcase(subject.name, pattern)
+    pattern = entry.object.replace("[", "[[]")
+    return (entry.account is None or entry.account == account) and fnmatchcase(subject.name, pattern)

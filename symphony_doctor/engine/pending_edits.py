@@ -16,33 +16,44 @@ _FILES: Final = ("nats.config", "symphony.config")
 
 
 def with_pending_edits(findings: tuple[ReportedFinding, ...], cluster: Cluster) -> tuple[ReportedFinding, ...]:
-    """Return the findings, with a precondition in each remedy that restarts a node whose files are newer than it."""
-    running = [node for node in cluster.nodes if node.is_up]
-    pending = {(node.name, file) for node in running for file in _FILES if is_written_since_start(cluster, node, file)}
-    if not pending:
+    """Add a warning to each remedy that restarts a node whose files were edited after its start.
+
+    The restart would load that edit too, although the remedy has nothing to do with it.
+    """
+    pending_edits: set[tuple[str, str]] = set()  # pairs of node and file
+    for node in cluster.nodes:
+        if node.is_up:
+            pending_edits.update((node.name, file) for file in _FILES if is_written_since_start(cluster, node, file))
+    if not pending_edits:
         return findings
-    # the first remedy of a root cause takes such an edit back, or is about it
-    for found in findings:
-        if found.cause is None and found.finding.remedies and not found.finding.is_precaution:
-            pending -= _corrected(found.finding.remedies[0])
-    return tuple(_with_warnings(found, pending, cluster) for found in findings)
+    # if the first remedy of a root cause changes such a file, the report is about that edit already
+    for reported in findings:
+        if reported.cause is None and reported.finding.remedies and not reported.finding.is_precaution:
+            pending_edits -= _files_changed_by(reported.finding.remedies[0])
+    return tuple(_with_warnings(reported, pending_edits, cluster) for reported in findings)
 
 
-def _with_warnings(found: ReportedFinding, pending: set[tuple[str, str]], cluster: Cluster) -> ReportedFinding:
-    # a finding about the file itself has said it already
-    own = {(node, _place(cluster, node, file)) for node, file in pending if found.finding.subject.name.endswith(file)}
-    others = {(node, _place(cluster, node, file)) for node, file in pending} - own
-    return found.with_remedies(_with_warning(remedy, others) for remedy in found.finding.remedies)
+def _with_warnings(reported: ReportedFinding, pending_edits: set[tuple[str, str]], cluster: Cluster) -> ReportedFinding:
+    """Warn of the pending edits in each remedy of a finding, except of a file that the finding itself is about."""
+    all_edits = set()
+    mentioned_edits = set()
+    for node, file in pending_edits:
+        edit = (node, _file_or_its_object(cluster, node, file))
+        all_edits.add(edit)
+        if reported.finding.subject.name.endswith(file):
+            mentioned_edits.add(edit)
+    unmentioned_edits = all_edits - mentioned_edits
+    return reported.with_remedies(_with_warning(remedy, unmentioned_edits) for remedy in reported.finding.remedies)
 
 
-def _place(cluster: Cluster, node: str, file: str) -> str:
-    """Return a file, or the object that provides it: each change of that gives all its files a new time."""
+def _file_or_its_object(cluster: Cluster, node: str, file: str) -> str:
+    """Return the name of a file, or of its Secret or ConfigMap. Any change of that gives all its files a new time."""
     origin = origin_of(cluster.node(node), file)
     return file if origin is None else origin.owner
 
 
-def _corrected(remedy: Remedy) -> set[tuple[str, str]]:
-    """Return the files that a remedy changes, each after its node."""
+def _files_changed_by(remedy: Remedy) -> set[tuple[str, str]]:
+    """Return the pairs of node and file that a remedy changes."""
     files: set[tuple[str, str]] = set()
     for step in remedy.procedure:
         if isinstance(step, Edit):
@@ -53,6 +64,7 @@ def _corrected(remedy: Remedy) -> set[tuple[str, str]]:
 
 
 def _with_warning(remedy: Remedy, pending: set[tuple[str, str]]) -> Remedy:
+    """Add a precondition for each edited file on the nodes that a remedy starts. ``pending`` pairs nodes and files."""
     restarted = {
         *remedy.restarts_by_hand,
         *(step.node for step in remedy.procedure if isinstance(step, Restart | Start)),

@@ -1,8 +1,8 @@
-"""Placement of streams: the copies that each node has, by the leader, else by stream lists and directories."""
+"""The placement of streams: which node has a replica, according to the leader or to stream lists and directories."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from operator import attrgetter
 from typing import Final
 
@@ -29,23 +29,25 @@ from symphony_doctor.safety.node_store import assignments_in, meta_logs
 from symphony_doctor.safety.prediction import Prediction
 
 _NEEDS_SERVER: Final = frozenset({CopyState.LEADER, CopyState.REPLICA, CopyState.LAGGING, CopyState.HELD})
-"""What a copy is no more once its server is down: a leader learns of that later than the doctor."""
+"""The states that a replica cannot have while its server is down. A leader learns of that later than the doctor."""
 
-_PLAIN: Final = {state: Copy(state) for state in CopyState}
+_COPY_IN_STATE: Final = {state: Copy(state) for state in CopyState}
 
 
 def placements_of(cluster: Cluster) -> tuple[Placement, ...]:
-    """Return every stream, those that lack something first, by name and account."""
-    places = _Places(cluster)
-    every = (places.placement(stream) for stream in cluster.streams)
-    return tuple(sorted(every, key=lambda each: (not each.is_faulty, each.stream, each.account)))
+    """Return the placement of every stream: the faulty ones first, and then by name and account."""
+    builder = _PlacementBuilder(cluster)
+    placements = (builder.placement(stream) for stream in cluster.streams)
+    return tuple(sorted(placements, key=lambda row: (not row.is_faulty, row.stream, row.account)))
 
 
 def may_lack_streams(cluster: Cluster) -> bool:
     """Tell whether there can be streams that the snapshot does not have, because a peer did not report its own."""
-    if any(cluster.stream(*key) is None for key in unloaded_copies(cluster.nodes)):
+    has_unknown_unloaded_stream = any(cluster.stream(*key) is None for key in unloaded_copies(cluster.nodes))
+    if has_unknown_unloaded_stream:
         return True
-    if not quorum_of(cluster).removed and all(_has_reported_streams(node) for node in cluster.nodes):
+    have_all_peers_reported = not quorum_of(cluster).removed and all(map(_has_reported_streams, cluster.nodes))
+    if have_all_peers_reported:
         return False
     # the meta group's state on the disk of a running node also names the streams of other peers
     assignments = assignments_in(*(store for node, store in meta_logs(cluster) if node.is_up))
@@ -55,6 +57,7 @@ def may_lack_streams(cluster: Cluster) -> bool:
 
 
 def _has_reported_streams(node: Node) -> bool:
+    """Tell whether the server of a node has listed all its streams, of all accounts."""
     jetstream = node.jetstream
     if not isinstance(jetstream, Seen) or not jetstream.value.enabled or reported_accounts(jetstream) is not None:
         return False
@@ -64,51 +67,63 @@ def _has_reported_streams(node: Node) -> bool:
 
 
 def with_assigned_streams(cluster: Cluster) -> Cluster:
-    """Add the streams that only the meta group knows, because all their nodes are down. Their settings are unknown."""
-    down = {peer_id(node.peer_name): node.name for node in cluster.nodes if node.is_down}
-    assignments = (Prediction(cluster).assignments or {}) if down else {}
-    unseen = (
-        each
-        for each in assignments.values()
-        if each.peers and down.keys() >= set(each.peers) and cluster.stream(each.account, each.stream) is None
-    )
-    added = [
-        Stream(
-            account=each.account,
-            account_name=account_name(cluster, each.account),
-            config=StreamConfig(each.stream, each.storage, each.replicas, None, (), ()),
-            state=None,
-            by_leader=False,
-            leaders=(),
-            listed_by=frozenset(),
-            directories=frozenset(),
-            assigned=frozenset(down[peer] for peer in each.peers),
-        )
-        for each in unseen
-    ]
-    return replace(cluster, streams=tuple(sorted((*cluster.streams, *added), key=attrgetter("account", "name"))))
+    """Add to a cluster the streams that no server reports, because all the nodes with their replicas are down.
+
+    Only the assignments of the meta group name these streams. They give the storage type and the number of replicas;
+    the other settings and the state are unknown.
+    """
+    down_node_by_peer = {peer_id(node.peer_name): node.name for node in cluster.nodes if node.is_down}
+    assignments = (Prediction(cluster).assignments or {}) if down_node_by_peer else {}
+    streams = list(cluster.streams)
+    for assignment in assignments.values():
+        are_all_peers_down = assignment.peers and down_node_by_peer.keys() >= set(assignment.peers)
+        if are_all_peers_down and cluster.stream(assignment.account, assignment.stream) is None:
+            stream = Stream(
+                account=assignment.account,
+                account_name=account_name(cluster, assignment.account),
+                config=StreamConfig(assignment.stream, assignment.storage, assignment.replicas, None, (), ()),
+                state=None,
+                by_leader=False,
+                leaders=(),
+                listed_by=frozenset(),
+                directories=frozenset(),
+                assigned=frozenset(down_node_by_peer[peer] for peer in assignment.peers),
+            )
+            streams.append(stream)
+    return replace(cluster, streams=tuple(sorted(streams, key=attrgetter("account", "name"))))
 
 
-class _Places:
-    """The nodes of a snapshot by the names and ids that servers know them by."""
+class _PlacementBuilder:
+    """Works out the placement of the streams of one cluster. Streams with equal placements share one tuple."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Index the nodes by the names that servers use for them, and note whose lists of streams are incomplete."""
         self._cluster = cluster
         self._server_names = {node.name: node.peer_name for node in cluster.nodes}
-        self._nodes = {server: name for name, server in self._server_names.items()}
-        self._peers = {peer_id(server): name for server, name in self._nodes.items()}
+        self._node_by_server_name = {server: name for name, server in self._server_names.items()}
+        self._node_by_peer_id = {peer_id(server): name for server, name in self._node_by_server_name.items()}
         self._unloaded = set(unloaded_copies(cluster.nodes))
-        self._alike: dict[tuple[object, ...], tuple[Copy, ...]] = {}
-        self._unlisted = {
-            node.name: accounts for node in cluster.nodes if (accounts := unlisted_accounts(node.stream_directories))
-        }
-        self._reported_accounts = {
-            node.name: reported for node in cluster.nodes if (reported := reported_accounts(node.jetstream)) is not None
-        }
+        self._interned_rows: dict[tuple[object, ...], tuple[Copy, ...]] = {}
+        # by node: the accounts whose directories were not listed, and the only accounts that its server has reported
+        self._unlisted_accounts: dict[str, Collection[str]] = {}
+        self._reported_accounts: dict[str, Collection[str]] = {}
+        for node in cluster.nodes:
+            if unlisted := unlisted_accounts(node.stream_directories):
+                self._unlisted_accounts[node.name] = unlisted
+            if (reported := reported_accounts(node.jetstream)) is not None:
+                self._reported_accounts[node.name] = reported
 
     def placement(self, stream: Stream) -> Placement:
-        reported = stream.state if stream.by_leader else None
-        copies, elsewhere = (self._by_lists(stream), ()) if reported is None else self._by_leader(stream, reported)
+        """Return the state of a stream's replica on each node.
+
+        The leader's report is used if there is one, and otherwise the nodes' lists of streams and their directories.
+        Whether the stream has a leader is unknown if no server has reported the stream, or has failed to load it.
+        """
+        if stream.by_leader and stream.state is not None:
+            copies, unknown_peers = self._copies_by_leader(stream, stream.state)
+        else:
+            copies = self._copies_by_lists(stream)
+            unknown_peers = ()
         is_unreported = stream.state is None and (stream.account, stream.name) not in self._unloaded
         return Placement(
             stream=stream.name,
@@ -118,91 +133,110 @@ class _Places:
             num_replicas=stream.config.num_replicas,
             has_leader=None if is_unreported else bool(stream.leaders),
             copies=copies,
-            elsewhere=elsewhere,
+            elsewhere=unknown_peers,
             unplaced=stream.unplaced,
             is_mirror=stream.config.mirror is not None,
         )
 
-    def _by_leader(self, stream: Stream, state: StreamState) -> tuple[tuple[Copy, ...], tuple[str, ...]]:
-        leader = self._nodes.get(state.leader, "")
-        found = {leader: _PLAIN[CopyState.LEADER]}
-        elsewhere = [] if leader else [state.leader]
-        for replica in state.replicas:
-            names = self._nodes if replica.has_name else self._peers
-            name = names.get(replica.name if replica.has_name else replica.peer)
-            if name is None:
-                elsewhere.append(replica.label)
-            else:
-                found[name] = self._copy(replica)
+    def _copies_by_leader(self, stream: Stream, state: StreamState) -> tuple[tuple[Copy, ...], tuple[str, ...]]:
+        """Return each node's replica as the stream's leader reports it, and the names of the peers that are not nodes.
+
+        A reported replica is absent if its node is known to lack it, unless the stream is too new to expect it there.
+        """
+        copy_by_node, unknown_peers = self._reported_copies(state)
         copies = []
         for node in self._cluster.nodes:
-            copy = found.get(node.name, _PLAIN[CopyState.NONE])
-            if copy.state is not CopyState.NONE and self._lacks(node, stream):
-                at = min(read_at(self._cluster, each) for each in (node.jetstream, node.stream_directories))
-                copy = copy if is_new(state, at) else _PLAIN[CopyState.ABSENT]
+            copy = copy_by_node.get(node.name, _COPY_IN_STATE[CopyState.NONE])
+            if copy.state is not CopyState.NONE and self._is_known_to_lack(node, stream):
+                lists_read_at = min(
+                    read_at(self._cluster, node.jetstream), read_at(self._cluster, node.stream_directories)
+                )
+                if not is_new(state, lists_read_at):
+                    copy = _COPY_IN_STATE[CopyState.ABSENT]
             copies.append(copy)
-        reached = self._reached(copies)
-        return self._alike.setdefault(reached, reached), tuple(elsewhere)
+        row = self._with_down_nodes_offline(copies)
+        return self._interned_rows.setdefault(row, row), unknown_peers
 
-    def _copy(self, replica: Replica) -> Copy:
-        # never heard is 0
+    def _reported_copies(self, state: StreamState) -> tuple[dict[str, Copy], tuple[str, ...]]:
+        """Return the replicas in a leader's report by node, and the names of the peers that are not nodes."""
+        leader_node = self._node_by_server_name.get(state.leader, "")
+        copy_by_node = {leader_node: _COPY_IN_STATE[CopyState.LEADER]}
+        unknown_peers = [] if leader_node else [state.leader]
+        for replica in state.replicas:
+            if replica.has_name:
+                node_name = self._node_by_server_name.get(replica.name)
+            else:
+                node_name = self._node_by_peer_id.get(replica.peer)
+            if node_name is None:
+                unknown_peers.append(replica.label)
+            else:
+                copy_by_node[node_name] = self._copy_of_follower(replica)
+        return copy_by_node, tuple(unknown_peers)
+
+    def _copy_of_follower(self, replica: Replica) -> Copy:
+        """Return whether a follower is current, lagging or offline. One that lags without contact is offline."""
+        # active is the time since the leader's last contact, and 0 if there never was one
         heard_at = self._cluster.observed_at - replica.active if replica.active > 0 else None
-        if replica.offline or (not replica.current and (replica.active > timing.LOST_QUORUM or heard_at is None)):
+        lacks_contact = heard_at is None or replica.active > timing.LOST_QUORUM
+        if replica.offline or (lacks_contact and not replica.current):
             return Copy(CopyState.OFFLINE, replica.lag, heard_at)
-        return _PLAIN[CopyState.REPLICA] if replica.current else Copy(CopyState.LAGGING, replica.lag)
+        return _COPY_IN_STATE[CopyState.REPLICA] if replica.current else Copy(CopyState.LAGGING, replica.lag)
 
-    def _reached(self, copies: Iterable[Copy]) -> tuple[Copy, ...]:
+    def _with_down_nodes_offline(self, copies: Iterable[Copy]) -> tuple[Copy, ...]:
         return tuple(
             Copy(CopyState.OFFLINE, copy.lag, copy.heard_at) if node.is_down and copy.state in _NEEDS_SERVER else copy
             for node, copy in zip(self._cluster.nodes, copies, strict=True)
         )
 
-    def _by_lists(self, stream: Stream) -> tuple[Copy, ...]:
-        everywhere = stream.config.num_replicas >= self._cluster.size
-        # of thousands that no leader was asked for, nearly all lie alike
-        unseen = (
-            tuple(node for node, accounts in self._unlisted.items() if stream.account in accounts)
-            if self._unlisted
-            else ()
-        )
-        unreported = (
-            tuple(node for node, accounts in self._reported_accounts.items() if stream.account not in accounts)
-            if self._reported_accounts
-            else ()
-        )
-        lists = (stream.leaders, stream.listed_by, stream.directories, stream.assigned, unseen, unreported)
-        alike = (stream.config.num_replicas, stream.config.is_file, *lists)
-        if alike not in self._alike:
-            self._alike[alike] = self._reached(self._listed(stream, everywhere=everywhere))
-        return self._alike[alike]
+    def _copies_by_lists(self, stream: Stream) -> tuple[Copy, ...]:
+        """Return each node's replica of a stream that no leader has reported, by the nodes' lists and directories.
 
-    def _listed(self, stream: Stream, *, everywhere: bool) -> list[Copy]:
-        copies = []
-        for node in self._cluster.nodes:
-            state = CopyState.UNKNOWN
-            if len(stream.leaders) == 1 and self._server_names.get(node.name) == stream.leaders[0]:
-                state = CopyState.LEADER
-            elif node.name in stream.listed_by or node.name in stream.directories:
-                state = CopyState.HELD
-            elif self._lacks(node, stream):
-                state = CopyState.ABSENT if everywhere or node.name in stream.assigned else CopyState.NONE
-            elif node.name in stream.assigned:
-                state = CopyState.HELD
-            elif len(stream.assigned) >= max(stream.config.num_replicas, 1):
-                state = CopyState.NONE
-            copies.append(_PLAIN[state])
-        return copies
+        Of thousands of such streams, nearly all are placed alike. So the result is cached by all that it depends on.
+        """
+        unlisted_on: tuple[str, ...] = ()
+        if self._unlisted_accounts:
+            unlisted_on = tuple(
+                node for node, accounts in self._unlisted_accounts.items() if stream.account in accounts
+            )
+        unreported_by: tuple[str, ...] = ()
+        if self._reported_accounts:
+            unreported_by = tuple(
+                node for node, accounts in self._reported_accounts.items() if stream.account not in accounts
+            )
+        node_lists = (stream.leaders, stream.listed_by, stream.directories, stream.assigned, unlisted_on, unreported_by)
+        cache_key = (stream.config.num_replicas, stream.config.is_file, *node_lists)
+        if cache_key not in self._interned_rows:
+            copies = [_COPY_IN_STATE[self._state_by_lists(node, stream)] for node in self._cluster.nodes]
+            self._interned_rows[cache_key] = self._with_down_nodes_offline(copies)
+        return self._interned_rows[cache_key]
 
-    def _lacks(self, node: Node, stream: Stream) -> bool:
-        """Tell whether a node was looked at and has the stream not: its server's list, or its store of files."""
+    def _state_by_lists(self, node: Node, stream: Stream) -> CopyState:
+        """Return the state of a node's replica without a report of the leader.
+
+        ``ABSENT`` means that the node should have a replica and lacks it. ``NONE`` means that it need not have one.
+        """
+        is_only_leader = len(stream.leaders) == 1 and self._server_names.get(node.name) == stream.leaders[0]
+        if is_only_leader:
+            return CopyState.LEADER
+        if node.name in stream.listed_by or node.name in stream.directories:
+            return CopyState.HELD
+        if self._is_known_to_lack(node, stream):
+            belongs_on_all_nodes = stream.config.num_replicas >= self._cluster.size
+            return CopyState.ABSENT if belongs_on_all_nodes or node.name in stream.assigned else CopyState.NONE
+        if node.name in stream.assigned:
+            return CopyState.HELD
+        are_all_replicas_elsewhere = len(stream.assigned) >= max(stream.config.num_replicas, 1)
+        return CopyState.NONE if are_all_replicas_elsewhere else CopyState.UNKNOWN
+
+    def _is_known_to_lack(self, node: Node, stream: Stream) -> bool:
+        """Tell whether a stream is missing from the list of a node's server, or from the directories of its store."""
         if isinstance(node.jetstream, Seen) and node.name not in stream.listed_by:
-            # of a server whose answer is incomplete only some accounts are known
+            # if the server's answer is incomplete, only some accounts are known
             reported = self._reported_accounts.get(node.name)
             if reported is None or stream.account in reported:
                 return True
         if not stream.config.is_file or node.name in stream.directories:
-            return False
-        directories = node.stream_directories
-        if stream.account in self._unlisted.get(node.name, ()):
-            return False
-        return isinstance(directories, Seen) or directories.is_absence
+            return False  # a stream in memory needs no directory
+        if stream.account in self._unlisted_accounts.get(node.name, ()):
+            return False  # the doctor could not list the directory of this account
+        return isinstance(node.stream_directories, Seen) or node.stream_directories.is_absence

@@ -28,20 +28,22 @@ BUILT_IN_ACTIONS = Provider("symphony_doctor.repairs.actions", "symphony-doctor"
 
 
 def installed_providers() -> tuple[Provider, ...]:
-    """Return the entry points of the group ``symphony_doctor.checks``, the built-in one first.
+    """Return a provider for each entry point of the group ``symphony_doctor.checks``, the built-in one first.
 
-    The built-in one is known by the package that it names: anybody can name an entry point ``builtin``.
+    The built-in one is recognised by its package, because anybody can name an entry point ``builtin``. If no other
+    distribution can have checks, the slow search for entry points is skipped.
     """
     if not _others_have_checks(sys.path):
         return (Provider(GROUP, BUILT_IN_ORIGIN),)
     from importlib.metadata import entry_points  # noqa: PLC0415 - its import costs as much as that of all checks
 
-    found = []
+    sortable = []
     for point in entry_points(group=GROUP):
+        is_third_party = point.value != GROUP
         distribution = point.dist
         origin = f"{distribution.name} {distribution.version}" if distribution else point.value
-        found.append((point.value != GROUP, point.name, point.value, origin))
-    return tuple(Provider(value, origin if other else BUILT_IN_ORIGIN) for other, _, value, origin in sorted(found))
+        sortable.append((is_third_party, point.name, point.value, origin if is_third_party else BUILT_IN_ORIGIN))
+    return tuple(Provider(module, origin) for _, _, module, origin in sorted(sortable))
 
 
 def _others_have_checks(places: Iterable[str]) -> bool:
@@ -52,7 +54,7 @@ def _others_have_checks(places: Iterable[str]) -> bool:
             if place == Path(sys.executable):
                 continue
             return True
-        if any(map(_has_checks, _metadata_in(place))):
+        if any(map(_declares_checks, _metadata_in(place))):
             return True
     return False
 
@@ -63,7 +65,7 @@ def _metadata_in(place: Path) -> Iterator[str]:
     return (f"{place}/{name}" for name in names if "-" in name and not name.startswith("symphony_doctor-"))
 
 
-def _has_checks(metadata: str) -> bool:
+def _declares_checks(metadata: str) -> bool:
     try:
         with open(f"{metadata}/entry_points.txt", "rb") as file:  # noqa: PTH123
             return GROUP.encode() in file.read()

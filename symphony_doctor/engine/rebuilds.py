@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 
 from symphony_doctor.engine.tls_remedies import with_tls_remedies
 from symphony_doctor.model.cluster import Cluster, Node
@@ -16,18 +17,29 @@ from symphony_doctor.steps.rebuild import rebuild
 
 
 def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
-    """Return the findings, with the rebuild as a remedy of those about a node that needs one."""
-    about_files = [found for found in findings if DamagedFiles.SETTINGS in found.traits.from_damaged_files]
-    about_files = [found for found in about_files if found.severity > Severity.INFO and not found.finding.is_precaution]
-    remedies: dict[str, Remedy] = {}
-    # a node that is down has nothing to lose by its stop, and the others may need it for theirs
+    """Add the rebuild of a node's files as a remedy, to the findings about files that no single edit can repair.
+
+    A finding about several such nodes gets the rebuild of only one. Findings about TLS then get their own remedies.
+    """
+    file_findings = [item for item in findings if _shows_damaged_settings(item)]
+    rebuild_by_id: dict[str, Remedy] = {}
+    # a node that is down comes first: it has nothing to lose by its stop, and the others may need it for theirs
     for node in sorted(cluster.nodes, key=lambda node: not node.is_down):
-        own = [found for found in about_files if node.name in found.finding.nodes]
-        if own and _needs_rebuild(cluster, node, own) and (remedy := rebuild(cluster, node)) is not None:
-            for found in own:
-                remedies.setdefault(found.id, remedy)
-    rebuilt = [_with_remedy(found, remedies[found.id]) if found.id in remedies else found for found in findings]
-    return with_tls_remedies(rebuilt, cluster)
+        node_findings = [item for item in file_findings if node.name in item.finding.nodes]
+        if not node_findings or not _needs_rebuild(cluster, node, node_findings):
+            continue
+        remedy = rebuild(cluster, node)
+        if remedy is not None:
+            for item in node_findings:
+                rebuild_by_id.setdefault(item.id, remedy)
+    revised = [_with_remedy(item, rebuild_by_id[item.id]) if item.id in rebuild_by_id else item for item in findings]
+    return with_tls_remedies(revised, cluster)
+
+
+def _shows_damaged_settings(item: ReportedFinding) -> bool:
+    """Tell whether a finding is a real problem that can come from damaged settings in a file."""
+    is_about_settings = DamagedFiles.SETTINGS in item.traits.from_damaged_files
+    return is_about_settings and item.severity > Severity.INFO and not item.finding.is_precaution
 
 
 def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> bool:
@@ -36,31 +48,33 @@ def _needs_rebuild(cluster: Cluster, node: Node, findings: Sequence[ReportedFind
         return False
     if is_unusable(node.nats_config) or is_unusable(node.symphony_config) or has_damaged_identity(cluster, node):
         return True
-    roots = [found for found in findings if found.cause is None]
-    return any(not _has_exact_repair(found) and not _is_culprit_unknown(cluster, found) for found in roots)
+    roots = [item for item in findings if item.cause is None]
+    return any(not _has_exact_repair(item) and not _is_culprit_unknown(cluster, item) for item in roots)
 
 
-def _is_culprit_unknown(cluster: Cluster, found: ReportedFinding) -> bool:
-    """Tell whether a finding names several suspects and changes none, while the files of a further node are unread."""
-    steps = [step for remedy in found.finding.remedies for step in remedy.procedure]
-    if len(found.finding.nodes) == 1 or not all(isinstance(step, Doctor) for step in steps):
+def _is_culprit_unknown(cluster: Cluster, item: ReportedFinding) -> bool:
+    """Tell whether a finding names several nodes and only advises to read more, while some files are still unread."""
+    steps = chain.from_iterable(remedy.procedure for remedy in item.finding.remedies)
+    only_runs_doctor = all(isinstance(step, Doctor) for step in steps)
+    if len(item.finding.nodes) == 1 or not only_runs_doctor:
         return False
-    files = [file for node in cluster.nodes for file in (node.nats_config, node.symphony_config)]
+    files = chain.from_iterable((node.nats_config, node.symphony_config) for node in cluster.nodes)
     return any(isinstance(file, Missing) and not is_unusable(file) for file in files)
 
 
-def _has_exact_repair(found: ReportedFinding) -> bool:
-    return any(remedy.action is not None and not remedy.is_choice for remedy in found.finding.remedies) or any(
-        remedy.values_of for remedy in found.finding.remedies
-    )
+def _has_exact_repair(item: ReportedFinding) -> bool:
+    """Tell whether `fix` can repair a finding by itself, or once the operator has chosen between known values."""
+    remedies = item.finding.remedies
+    is_automatic = any(remedy.action is not None and not remedy.is_choice for remedy in remedies)
+    return is_automatic or any(remedy.values_of for remedy in remedies)
 
 
-def _with_remedy(found: ReportedFinding, remedy: Remedy) -> ReportedFinding:
+def _with_remedy(item: ReportedFinding, remedy: Remedy) -> ReportedFinding:
     """Add the rebuild as the first remedy, or as the last if the first one is a manual edit."""
-    others = [other for other in found.finding.remedies if not _has_step(other, CopyConfiguration)]
+    others = [other for other in item.finding.remedies if not _has_step(other, CopyConfiguration)]
     if others and _has_step(others[0], Edit):
-        return found.with_remedies((*others, remedy))
-    return found.with_remedies((remedy, *others))
+        return item.with_remedies((*others, remedy))
+    return item.with_remedies((remedy, *others))
 
 
 def _has_step(remedy: Remedy, kind: type) -> bool:

@@ -25,7 +25,7 @@ DEADLINE = 20.0
 """Seconds of CPU time that one check may take: over a hundred times what the slowest needs on a large cluster."""
 
 MAX_FINDINGS = 100_000
-"""Findings and gaps that one check may yield before it is taken for one that never ends, or two for each stream."""
+"""The findings and gaps after which a check counts as endless. In a large cluster, two for each stream are allowed."""
 
 _NO_NODE = Missing.of(Reason.NO_CONNECTION, detail="no node found")
 
@@ -43,18 +43,20 @@ class Outcome(Struct, frozen=True):
         """Return the outcome with other findings and with further gaps. A crash stays as it is."""
         if self.result.status is Status.CRASHED:
             return self
-        said = _Said(tuple(findings), (*self.result.gaps, *more_gaps), "", self.result.duration_ms / 1000)
-        return Outcome(self.check, _result(self.check, said, cluster), said.findings)
+        output = _CheckOutput(tuple(findings), (*self.result.gaps, *more_gaps), "", self.result.duration_ms / 1000)
+        return Outcome(self.check, _result_of(self.check, output, cluster), output.findings)
 
 
-class _Said(Struct, frozen=True):
+class _CheckOutput(Struct, frozen=True):
+    """What a check has yielded, and how long it took. ``crash`` is empty if it ran to its end."""
+
     findings: tuple[Finding, ...]
     gaps: tuple[Gap, ...]
     crash: str
     seconds: float
 
 
-class _Unusable(Exception):  # noqa: N818 - named by what it is
+class _UnusableValueError(Exception):
     """A check yielded a value that is neither a finding nor a gap."""
 
 
@@ -72,40 +74,50 @@ def run(
     run all the same. ``parameters`` are thresholds by check code.
     """
     selected_checks = tuple(checks)
-    runs = (partial(_run_one, check, cluster, (parameters or {}).get(check.code, {})) for check in selected_checks)
+    thresholds_by_code = parameters or {}
+    calls = (partial(_run_check, check, cluster, thresholds_by_code.get(check.code, {})) for check in selected_checks)
     outcomes = []
-    for check, said in zip(selected_checks, attempt_each(runs, deadline), strict=True):
-        result = _Said((), (), said.text, said.seconds) if isinstance(said, Failure) else said
-        outcomes.append(Outcome(check, _result(check, result, cluster), result.findings))
+    for check, answer in zip(selected_checks, attempt_each(calls, deadline), strict=True):
+        output = _CheckOutput((), (), answer.text, answer.seconds) if isinstance(answer, Failure) else answer
+        outcomes.append(Outcome(check, _result_of(check, output, cluster), output.findings))
     return tuple(outcomes)
 
 
-def _result(check: Check, said: _Said, cluster: Cluster) -> CheckResult:
-    if said.crash:
+def _result_of(check: Check, output: _CheckOutput, cluster: Cluster) -> CheckResult:
+    """Sum up the output of a check for the report. It has passed only if it yielded neither a finding nor a gap."""
+    if output.crash:
         status = Status.CRASHED
-    elif said.findings:
+    elif output.findings:
         status = Status.FAILED
+    elif output.gaps:
+        status = Status.SKIPPED
     else:
-        status = Status.SKIPPED if said.gaps else Status.PASSED
+        status = Status.PASSED
+    is_skipped = status is Status.SKIPPED
+    # evidence that the doctor tried to read and did not get, unlike evidence that was not asked for or does not exist
+    has_failed_read = is_skipped and any(gap.missing.state in _UNPROVEN for gap in output.gaps)
+    # a check that compares nodes cannot pass on only some of them
+    passed_on = _nodes_without_gaps(output.gaps, cluster) if is_skipped and not check.compares else ()
     return CheckResult(
         code=check.code,
         name=check.name,
         status=status,
-        reason=said.crash or _reason(said.gaps),
-        duration_ms=round(said.seconds * 1000, 3),
+        reason=output.crash or _describe_gaps(output.gaps),
+        duration_ms=round(output.seconds * 1000, 3),
         origin=check.origin,
-        unproven=status is Status.SKIPPED and any(gap.missing.state in _UNPROVEN for gap in said.gaps),
+        unproven=has_failed_read,
         severity=check.severity,
         explanation=check.explanation,
-        gaps=tuple(said.gaps),
-        passed_on=_passed_on(said.gaps, cluster) if status is Status.SKIPPED and not check.compares else (),
+        gaps=tuple(output.gaps),
+        passed_on=passed_on,
         is_applicable=status in {Status.FAILED, Status.CRASHED} or _applies(check, cluster),
         is_version_1=is_version_1(check),
         traits=check.traits,
     )
 
 
-def _passed_on(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...]:
+def _nodes_without_gaps(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...]:
+    """Return the names of the nodes that no gap concerns. A gap without a node concerns all of them."""
     lacking = {gap.node for gap in gaps}
     return () if None in lacking else tuple(node.name for node in cluster.nodes if node.name not in lacking)
 
@@ -119,53 +131,74 @@ def _applies(check: Check, cluster: Cluster) -> bool:
 
 def _has_pods(cluster: Cluster) -> bool:
     """Tell whether nodes may run in containers. Those that were not read are taken to be like the others."""
-    read = [node.pod for node in cluster.nodes if node.directory is not None]
-    return not read or not all(isinstance(pod, Missing) and pod.reason is Reason.NO_CONTAINER for pod in read)
+    pods_of_read_nodes = [node.pod for node in cluster.nodes if node.directory is not None]
+    return not pods_of_read_nodes or not all(
+        isinstance(pod, Missing) and pod.reason is Reason.NO_CONTAINER for pod in pods_of_read_nodes
+    )
 
 
-def _reason(gaps: Iterable[Gap]) -> str:
-    """Join the reasons, each with its nodes, without those that another reason for the same node contains."""
-    by_node = by_key((gap.node, gap.missing.why) for gap in gaps)
-    nodes_by_why: dict[str, list[str]] = {}
-    for node, every in by_node.items():
-        for why in dict.fromkeys(every):
-            if not any(why != other and why in other for other in every):
-                nodes_by_why.setdefault(why, []).extend([node] if node is not None else [])
-    return "; ".join(f"{', '.join(nodes)}: {why}" if nodes else why for why, nodes in nodes_by_why.items())
+def _describe_gaps(gaps: Iterable[Gap]) -> str:
+    """Return the reasons of some gaps in one line, such as ``node1, node2: timed out; node3: permission denied``.
+
+    A reason is left out if a longer reason for the same node contains it.
+    """
+    reasons_by_node = by_key((gap.node, gap.missing.why) for gap in gaps)
+    nodes_by_reason: dict[str, list[str]] = {}
+    for node, reasons in reasons_by_node.items():
+        for reason in dict.fromkeys(reasons):
+            is_part_of_another = any(reason != other and reason in other for other in reasons)
+            if is_part_of_another:
+                continue
+            nodes = nodes_by_reason.setdefault(reason, [])
+            if node is not None:
+                nodes.append(node)
+    return "; ".join(f"{', '.join(nodes)}: {reason}" if nodes else reason for reason, nodes in nodes_by_reason.items())
 
 
-def _run_one(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> _Said:
-    if not cluster.nodes and not (check.needs and CLUSTER_KINDS.issuperset(check.needs)):
-        # nothing that could be wrong was seen, and nothing that could be right
-        return _Said((), (Gap(None, _NO_NODE),), "", 0.0)
+def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> _CheckOutput:
+    """Run one check, and collect its findings and gaps. Never raise: an exception becomes the output's ``crash``.
+
+    A check that crashes keeps what it has yielded. One that yields without end keeps nothing.
+    """
+    works_without_nodes = check.needs and CLUSTER_KINDS.issuperset(check.needs)
+    if not cluster.nodes and not works_without_nodes:
+        # the check would find nothing, and so would seem to pass
+        return _CheckOutput((), (Gap(None, _NO_NODE),), "", 0.0)
     findings: list[Finding] = []
     gaps: list[Gap] = []
-    parts: dict[Any, Any] = {}
+    interned_parts: dict[Any, Any] = {}
     crash = ""
-    most = max(MAX_FINDINGS, 2 * len(cluster.streams))
+    max_results = max(MAX_FINDINGS, 2 * len(cluster.streams))
     began = time.perf_counter()
     try:
-        for said in results_of(check, cluster, thresholds):
-            sound = _sound(said)
-            if isinstance(sound, Gap):
-                gaps.append(sound)
-            # the bucket of a probe holds no data, and the next probe removes it
-            elif not (sound.subject.kind == "stream" and is_probe_stream(sound.subject.name)):
-                findings.append(_interned(with_shell_lines(sound, check), parts))
-            if len(findings) + len(gaps) > most:
-                return _Said((), (), f"yielded more than {most} findings", time.perf_counter() - began)
+        for yielded in results_of(check, cluster, thresholds):
+            result = _validated(yielded)
+            if isinstance(result, Gap):
+                gaps.append(result)
+            elif not _is_about_probe_bucket(result):
+                findings.append(_interned(with_shell_lines(result, check), interned_parts))
+            if len(findings) + len(gaps) > max_results:
+                return _CheckOutput((), (), f"yielded more than {max_results} findings", time.perf_counter() - began)
     except EvidenceMissing as error:
         gaps.append(Gap(None, error.missing))
-    except _Unusable as error:
+    except _UnusableValueError as error:
         crash = str(error)
-    except BaseException as error:  # noqa: BLE001 - one check's crash is not the run's
+    except BaseException as error:  # noqa: BLE001 - the crash of one check must not end the others
         log_traceback(error)
         crash = describe(error)
-    return _Said(tuple(findings), tuple(gaps), crash, time.perf_counter() - began)
+    return _CheckOutput(tuple(findings), tuple(gaps), crash, time.perf_counter() - began)
+
+
+def _is_about_probe_bucket(finding: Finding) -> bool:
+    """Tell whether a finding is about the bucket of a probe, which has no data, and which the next probe removes."""
+    return finding.subject.kind == "stream" and is_probe_stream(finding.subject.name)
 
 
 def _interned(finding: Finding, parts: dict[Any, Any]) -> Finding:
-    """Return a finding that shares its parts with earlier ones: without a node, each stream has nearly the same."""
+    """Return a finding that reuses the equal ``parts`` of earlier findings, to save memory.
+
+    If a node is lost, every stream has nearly the same finding.
+    """
     return replace(
         finding,
         detail=parts.setdefault(finding.detail, finding.detail),
@@ -175,15 +208,15 @@ def _interned(finding: Finding, parts: dict[Any, Any]) -> Finding:
     )
 
 
-def _sound(said: object) -> Finding | Gap:
-    """Return a finding or gap whose every field is of the type that it says. Raises ``_Unusable``.
+def _validated(yielded: object) -> Finding | Gap:
+    """Return a copy of a finding or gap in which every field has its declared type, or raise ``_UnusableValueError``.
 
-    Type annotations are not enforced, and other code sorts, joins and writes what a check yields.
+    Python does not enforce type annotations, and other code sorts, joins and writes what a check yields.
     """
-    if not isinstance(said, Finding | Gap):
-        raise _Unusable(f"yielded a {type(said).__name__}, not a Finding or a Gap")
+    if not isinstance(yielded, Finding | Gap):
+        raise _UnusableValueError(f"yielded a {type(yielded).__name__}, not a Finding or a Gap")
     try:
-        fields = msgspec.to_builtins(said, builtin_types=(bytes, bytearray, memoryview))
-        return msgspec.convert(fields, Finding) if isinstance(said, Finding) else msgspec.convert(fields, Gap)
+        fields = msgspec.to_builtins(yielded, builtin_types=(bytes, bytearray, memoryview))
+        return msgspec.convert(fields, Finding) if isinstance(yielded, Finding) else msgspec.convert(fields, Gap)
     except (msgspec.ValidationError, TypeError) as error:
-        raise _Unusable(f"yielded a {type(said).__name__} that cannot be used: {error}") from None
+        raise _UnusableValueError(f"yielded a {type(yielded).__name__} that cannot be used: {error}") from None

@@ -29,31 +29,40 @@ from symphony_doctor.steps.shared_restart import without_restart
 def safeguard(
     findings: Iterable[ReportedFinding], cluster: Cluster, protecting: Collection[str], starting: Collection[str] = ()
 ) -> tuple[ReportedFinding, ...]:
-    """Replace each remedy that would destroy data by what must happen or be known first, and apply the gate.
+    """Return the findings with remedies that are safe in the present state of the cluster.
 
-    ``protecting`` are the codes of the checks that warn of a loss: their findings have the safe procedures.
-    ``starting`` are those of the checks whose remedies let a node start and rejoin.
+    A remedy that would destroy data is replaced by what must happen or be known first, and the gate judges each stop.
+    ``protecting`` are the codes of the checks that warn of a loss: a refused remedy refers to their findings, which
+    have the safe procedures. ``starting`` are the codes of the checks whose remedies let a node start and rejoin.
     """
-    every = tuple(findings)
+    all_findings = tuple(findings)
     prediction = Prediction(cluster)
     copies = Copies(cluster)
     gating = Gating(cluster)
-    procedures = {name: each.code for each in reversed(every) if each.code in protecting for name in each.finding.nodes}
+    protecting_code_by_node: dict[str, str] = {}
+    for item in all_findings:
+        if item.code in protecting:
+            for name in item.finding.nodes:
+                protecting_code_by_node.setdefault(name, item.code)
 
-    @cache
-    def checked(remedy: Remedy, *, repairs_start: bool) -> Remedy:
-        possible = _with_true_premises(with_procedure(remedy), cluster)
-        kept = _checked(_with_copies_kept(possible, copies), prediction, procedures)
-        return gating.remedy(_with_data_started_first(kept, cluster), COMING_BACK if repairs_start else ())
+    @cache  # thousands of findings can have the same remedy
+    def make_safe(remedy: Remedy, *, repairs_start: bool) -> Remedy:
+        remedy = _with_preconditions_checked(with_procedure(remedy), cluster)
+        remedy = _with_copies_kept(remedy, copies)
+        remedy = _with_prediction_checked(remedy, prediction, protecting_code_by_node)
+        remedy = _with_data_started_first(remedy, cluster)
+        repaired_grounds = COMING_BACK if repairs_start else ()
+        return gating.remedy(remedy, repaired_grounds)
 
-    return tuple(
-        each.with_remedies(checked(remedy, repairs_start=each.code in starting) for remedy in each.finding.remedies)
-        for each in every
-    )
+    safe_findings = []
+    for item in all_findings:
+        remedies = (make_safe(remedy, repairs_start=item.code in starting) for remedy in item.finding.remedies)
+        safe_findings.append(item.with_remedies(remedies))
+    return tuple(safe_findings)
 
 
-def _with_true_premises(remedy: Remedy, cluster: Cluster) -> Remedy:
-    """Withhold a remedy that needs something which the evidence shows to be missing."""
+def _with_preconditions_checked(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Replace a remedy by a refusal if the evidence shows that something which its steps need is missing."""
     premises = check_premises(cluster, remedy.procedure)
     if premises.false_premise:
         reason = f"This repair is not possible while {premises.false_premise}"
@@ -62,8 +71,12 @@ def _with_true_premises(remedy: Remedy, cluster: Cluster) -> Remedy:
 
 
 def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
-    """Let a remedy give up a copy only if the one that stays has all its messages, or if a person decides so."""
-    cost = copies.cost(each.discards for each in remedy.procedure if each.discards is not None)
+    """Keep a remedy from discarding a replica that has messages which the remaining replicas may lack.
+
+    If the replicas conflict and the operator has no choice to make, the remedy is refused. If messages may be lost in
+    any other way, it becomes a destructive procedure that a person must confirm.
+    """
+    cost = copies.cost(step.discards for step in remedy.procedure if step.discards is not None)
     if cost.is_free:
         return remedy
     if cost.conflicts and not cost.is_choice:
@@ -79,32 +92,43 @@ def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
 
 
 def _with_data_started_first(remedy: Remedy, cluster: Cluster) -> Remedy:
-    """Put a condition before a remedy that starts an empty node while nodes with data are away, as ``fix`` has it."""
-    started: set[str] = set()
+    """Add a precondition to a remedy that starts an empty node while nodes with data are down, as ``fix`` does too."""
+    started_nodes: set[str] = set()
     for name in operations(remedy.procedure).get(Operation.START, ()):
         node = cluster.node(name)
-        holders = peers_to_start_first(cluster, node) if node is not None else []
-        if away := [holder for holder in holders if holder not in started]:
+        nodes_with_data = peers_to_start_first(cluster, node) if node is not None else []
+        if still_down := [peer for peer in nodes_with_data if peer not in started_nodes]:
             reason = "it has no data, and could outvote the copies there"
-            return with_precondition(remedy, f"Do not start {name} before the return of {join_names(away)}: {reason}")
-        started.add(name)
+            return with_precondition(
+                remedy, f"Do not start {name} before the return of {join_names(still_down)}: {reason}"
+            )
+        started_nodes.add(name)
     return remedy
 
 
-def _checked(remedy: Remedy, prediction: Prediction, procedures: Mapping[str, str]) -> Remedy:
+def _with_prediction_checked(
+    remedy: Remedy, prediction: Prediction, protecting_code_by_node: Mapping[str, str]
+) -> Remedy:
+    """Refuse a remedy whose start, restart or removal of a node is predicted to lose data.
+
+    If the loss is only possible, the remedy gets preconditions instead. The first risk decides. A refusal refers to
+    the finding with the safe procedure for that node, by its code in ``protecting_code_by_node``.
+    """
     for operation, nodes in operations(remedy.procedure).items():
         forecast = prediction.forecast(operation, nodes)
-        loss = next(iter(forecast.risks), None)
-        if isinstance(loss, Loss):
-            name = loss.node if loss.node in prediction.node_names else prediction.peer_name(loss.node)
-            code = procedures.get(name) or procedures.get(loss.node, "")
-            title = refusal(operation, replace(loss, node=name))
-            if remedy.without_restart:
-                # the edit can be what makes the restart safe
-                blocker = Blocker((title,), causes_of(Ground.NEXT_START, name))
-                return withheld(without_restart(remedy), blocker, remedy.action)
-            # these words stay beside the code: `why` shows one finding alone
-            return Remedy(title, (), refused_action=remedy.action, after=(code,) if code else ())
-        if loss is not None:
+        first_risk = next(iter(forecast.risks), None)
+        if first_risk is None:
+            continue
+        if not isinstance(first_risk, Loss):
             return with_precondition(remedy, *preconditions(operation, forecast))
+        is_known_node = first_risk.node in prediction.node_names
+        name = first_risk.node if is_known_node else prediction.peer_name(first_risk.node)
+        reason = refusal(operation, replace(first_risk, node=name))
+        if remedy.without_restart:
+            # the edit stays, because it can be what makes the restart safe
+            blocker = Blocker((reason,), causes_of(Ground.NEXT_START, name))
+            return withheld(without_restart(remedy), blocker, remedy.action)
+        code = protecting_code_by_node.get(name) or protecting_code_by_node.get(first_risk.node, "")
+        # the reason stays beside the code, because `why` shows one finding alone
+        return Remedy(reason, (), refused_action=remedy.action, after=(code,) if code else ())
     return remedy

@@ -11,62 +11,71 @@ from symphony_doctor.model.judging import Judging
 
 
 def select(checks: Iterable[Check], wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
-    """Return the checks that ``wanted`` names (all, where it is empty) without those ``ignored`` names.
+    """Return the checks that match ``wanted`` and do not match ``ignored``. An empty ``wanted`` matches all checks.
 
-    Each pattern is a code, a prefix of codes (``RT``) or a check's name. Raises ``UnknownCode`` for
-    one that matches nothing, and ``UsageError`` where no check is left: nothing looked at is no health.
+    Each pattern is a code, a prefix of codes (``RT``) or a check's name. Raise ``UnknownCode`` for a pattern that
+    matches nothing. Raise ``UsageError`` if no check is left, because a report without checks would look healthy.
     """
-    every = tuple(checks)
-    chosen = _matching(every, wanted) or {check.code for check in every}
-    left = chosen - _matching(every, ignored)
-    if not left:
+    all_checks = tuple(checks)
+    wanted_codes = _matching_codes(all_checks, wanted) or {check.code for check in all_checks}
+    remaining_codes = wanted_codes - _matching_codes(all_checks, ignored)
+    if not remaining_codes:
         raise UsageError("no checks to run: --ignore excludes all checks of --select")
-    return tuple(check for check in every if check.code in left)
+    return tuple(check for check in all_checks if check.code in remaining_codes)
 
 
-def _matching(checks: tuple[Check, ...], patterns: Iterable[str]) -> set[str]:
-    matched: set[str] = set()
+def _matching_codes(checks: tuple[Check, ...], patterns: Iterable[str]) -> set[str]:
+    """Return the codes of the checks that any pattern matches. Raise ``UnknownCode`` if a pattern matches none."""
+    all_codes: set[str] = set()
     for pattern in patterns:
         text = pattern.strip()
-        codes = {
-            check.code for check in checks if text and (is_of_family(check.code, text.upper()) or check.name == text)
-        }
-        if not codes:
-            near = _near(text, checks)
-            raise UnknownCode(f"no check has the code, prefix or name {text!r}; {_hint(near)}")
-        matched |= codes
-    return matched
+        codes = {check.code for check in checks if is_of_family(check.code, text.upper()) or check.name == text}
+        if not text or not codes:
+            suggestion = _closest_code_or_name(text, checks)
+            raise UnknownCode(f"no check has the code, prefix or name {text!r}; {_hint(suggestion)}")
+        all_codes |= codes
+    return all_codes
 
 
-def _near(text: str, checks: Iterable[Check]) -> str | None:
-    """Return the code or the name of a check that may have been meant."""
+def _closest_code_or_name(text: str, checks: Iterable[Check]) -> str | None:
+    """Return the code or the name of a check that a mistyped text most resembles, or ``None`` if none is close."""
     import difflib  # noqa: PLC0415 - only after a typing error
 
-    known = [word for check in checks for word in (check.code, check.name)]
-    for written in (text.upper(), text):
-        found = difflib.get_close_matches(written, known, len(known))
-        if found:
+    codes_and_names: list[str] = []
+    for check in checks:
+        codes_and_names += (check.code, check.name)
+    # codes are in upper case, and names are not
+    for spelling in (text.upper(), text):
+        matches = difflib.get_close_matches(spelling, codes_and_names, len(codes_and_names))
+        if matches:
+            similarity = {match: difflib.SequenceMatcher(None, spelling, match).ratio() for match in matches}
             # of several that are as close, the first: JS003 rather than JS013 for JS03
-            best = difflib.SequenceMatcher(None, written, found[0]).ratio()
-            return min(each for each in found if difflib.SequenceMatcher(None, written, each).ratio() >= best)
+            return min(match for match in matches if similarity[match] >= similarity[matches[0]])
     return None
 
 
-def _hint(near: str | None) -> str:
-    return f"did you mean {near}?" if near else f"see {doctor_command('checks list')}"
+def _hint(suggestion: str | None) -> str:
+    return f"did you mean {suggestion}?" if suggestion else f"see {doctor_command('checks list')}"
 
 
 def check_judging(judging: Judging, checks: Iterable[Check], *, allows_unknown: bool = False) -> None:
-    """Raise ``UnknownCode`` for a code that no check has, ``UsageError`` for a threshold that its check has not."""
+    """Validate the operator's thresholds and mutes against the checks that exist.
+
+    Raise ``UnknownCode`` for a code that no check has, unless ``allows_unknown`` is set. Raise ``UsageError`` for a
+    threshold that its check does not have.
+    """
     by_code = {check.code: check for check in checks}
-    thresholds = [(each.code, each.where) for each in judging.thresholds]
-    for code, where in (*thresholds, *((each.code, each.where) for each in judging.mutes)):
+    references = [(threshold.code, threshold.where) for threshold in judging.thresholds]
+    references += [(mute.code, mute.where) for mute in judging.mutes]
+    for code, where in references:
         if code not in by_code and not allows_unknown:
-            word = _near(code, by_code.values())
-            near = next((check.code for check in by_code.values() if word in {check.code, check.name}), None)
-            raise UnknownCode(f"{where}: no check has the code {code!r}; {_hint(near)}")
-    for each in (it for it in judging.thresholds if it.code in by_code):
-        names = [parameter.name for parameter in by_code[each.code].parameters]
-        if each.name not in names:
-            has = f"its thresholds are {', '.join(names)}" if names else "it has no thresholds"
-            raise UsageError(f"{each.where}: {each.code} has no threshold {each.name!r}: {has}")
+            closest = _closest_code_or_name(code, by_code.values())
+            closest_code = next((check.code for check in by_code.values() if closest in {check.code, check.name}), None)
+            raise UnknownCode(f"{where}: no check has the code {code!r}; {_hint(closest_code)}")
+    for threshold in judging.thresholds:
+        if threshold.code not in by_code:
+            continue  # an unknown code that is allowed
+        valid_names = [parameter.name for parameter in by_code[threshold.code].parameters]
+        if threshold.name not in valid_names:
+            hint = f"its thresholds are {', '.join(valid_names)}" if valid_names else "it has no thresholds"
+            raise UsageError(f"{threshold.where}: {threshold.code} has no threshold {threshold.name!r}: {hint}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Hashable, Iterator, Sequence
+from itertools import chain
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -40,18 +41,25 @@ def name_shared_files(findings: Sequence[ReportedFinding], cluster: Cluster) -> 
     """Return the findings with the object and the key of each shared file, and with remedies for that object."""
     if not _has_pods(cluster):
         return findings
-    return tuple(replace(reported, finding=_with_objects(reported.finding, cluster)) for reported in findings)
+    return tuple(
+        replace(reported, finding=_with_kubernetes_objects(reported.finding, cluster)) for reported in findings
+    )
 
 
 def restore_keys(title: str, origins: Sequence[ObjectKey]) -> Remedy:
-    """Return the remedy that fills keys of ConfigMaps and Secrets from files of the same names."""
+    """Return the remedy that fills keys of ConfigMaps and Secrets from local files of the same names.
+
+    For each object, ``kubectl create`` renders the files as JSON without creating anything, and ``kubectl patch``
+    applies that, so the other keys stay.
+    """
+    origins_by_object = by_key(((origin.namespace, origin.kind, origin.name), origin) for origin in origins)
     steps = []
-    for (namespace, kind, name), keys in by_key(((key.namespace, key.kind, key.name), key) for key in origins).items():
-        sources = dict.fromkeys(f"--from-file={origin.key}" for origin in keys)
-        create = ("create", *(("secret", "generic") if kind == "secret" else (kind,)), name, *sources)
+    for (namespace, kind, name), origins_in_object in origins_by_object.items():
+        file_options = dict.fromkeys(f"--from-file={origin.key}" for origin in origins_in_object)
+        object_type = ("secret", "generic") if kind == "secret" else (kind,)
+        render = ("kubectl", "create", *object_type, name, *file_options, "--dry-run=client", "-o", "json")
         patch = ("kubectl", "-n", namespace, "patch", f"{kind}/{name}", "--patch-file=/dev/stdin")
-        heading = "In the directory with the right files"
-        steps.append(Run(("kubectl", *create, "--dry-run=client", "-o", "json"), pipe=patch, heading=heading))
+        steps.append(Run(render, pipe=patch, heading="In the directory with the right files"))
     return Remedy(title, tuple(steps), follow_ups=(_run_fix(),), notes=(SAME_IN_CHART,))
 
 
@@ -64,15 +72,21 @@ def _has_pods(cluster: Cluster) -> bool:
 
 
 def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
-    """Yield the findings of a check, but only one of those that have the same evidence from the same shared files."""
-    numbered = enumerate(outcome.findings)
-    groups = by_key((_fault_of(finding, cluster) or position, finding) for position, finding in numbered)
+    """Yield the findings of a check, and merge those that have the same evidence from the same shared files.
+
+    The merged finding names all their nodes, and has the worst of their severities.
+    """
+    groups: dict[Hashable, list[Finding]] = {}
+    for position, finding in enumerate(outcome.findings):
+        # a finding that is not about a shared file is a group by itself
+        group_key = _fault_key(finding, cluster) or position
+        groups.setdefault(group_key, []).append(finding)
     for group in groups.values():
         first, *others = group
         if not others:
             yield first
             continue
-        nodes = tuple(dict.fromkeys(node for finding in group for node in finding.nodes))
+        nodes = tuple(dict.fromkeys(chain.from_iterable(finding.nodes for finding in group)))
         yield replace(
             first,
             title=_title_for_all(first, nodes),
@@ -93,16 +107,16 @@ def _title_for_all(finding: Finding, nodes: Sequence[str]) -> str:
     return finding.title
 
 
-def _fault_of(finding: Finding, cluster: Cluster) -> tuple[Hashable, ...]:
+def _fault_key(finding: Finding, cluster: Cluster) -> tuple[Hashable, ...]:
     """Return what the findings about one fault of a shared file have in common; nothing for any other finding."""
-    origins = _origins(finding, cluster)
+    origins = _shared_files_of(finding, cluster)
     evidence = frozenset((entry.where, entry.expected, entry.actual) for entry in finding.evidence)
     return (frozenset(origins), evidence) if origins else ()
 
 
-def _origins(finding: Finding, cluster: Cluster) -> list[ObjectKey]:
+def _shared_files_of(finding: Finding, cluster: Cluster) -> list[ObjectKey]:
     """Return the shared files that the first remedy of a finding edits, or else that the finding is about."""
-    if finding.remedies and (edits := _edits(finding.remedies[0], cluster)):
+    if finding.remedies and (edits := _edits_of_shared_files(finding.remedies[0], cluster)):
         return _files_of(edits)
     if finding.subject.kind != "file":
         return []
@@ -111,7 +125,7 @@ def _origins(finding: Finding, cluster: Cluster) -> list[ObjectKey]:
     return list(filter(None, origins)) if None not in origins else []
 
 
-def _edits(remedy: Remedy, cluster: Cluster) -> _Edits:
+def _edits_of_shared_files(remedy: Remedy, cluster: Cluster) -> _Edits:
     """Return the edits of a remedy if all of them change shared files; otherwise none."""
     edits: _Edits = {}
     for step in remedy.procedure or remedy.commands:
@@ -130,22 +144,33 @@ def _files_of(edits: _Edits) -> list[ObjectKey]:
     return files
 
 
-def _with_objects(finding: Finding, cluster: Cluster) -> Finding:
-    remedies = tuple(_for_objects(remedy, cluster) for remedy in finding.remedies)
-    origins = _origins(finding, cluster)
-    is_repair_known = any(SAME_IN_CHART in remedy.notes for remedy in remedies)
-    if not origins or (is_repair_known and not _edits(finding.remedies[0], cluster)):
+def _with_kubernetes_objects(finding: Finding, cluster: Cluster) -> Finding:
+    """Rewrite a finding about a file that pods mount, so that it names the ConfigMap or Secret and repairs that.
+
+    If no remedy edits that object, the only remedy is to restore the object from the deployment.
+    """
+    remedies = tuple(_as_edit_of_objects(remedy, cluster) for remedy in finding.remedies)
+    origins = _shared_files_of(finding, cluster)
+    if not origins:
         return replace(finding, remedies=remedies)
-    if not is_repair_known:
+    # every remedy that changes such an object has this note
+    some_remedy_changes_object = any(SAME_IN_CHART in remedy.notes for remedy in remedies)
+    if not some_remedy_changes_object:
         remedies = (restore_keys(f"Restore {describe_keys(origins)} from your deployment", origins),)
+    elif not _edits_of_shared_files(finding.remedies[0], cluster):
+        return replace(finding, remedies=remedies)  # the first remedy is not an edit, so it needs no rewriting
     first, *others = remedies
     remedies = (with_stalled_rollout(first, cluster), *others)
     return replace(finding, detail=f"{finding.detail} The pods mount {describe_keys(origins)}.", remedies=remedies)
 
 
-def _for_objects(remedy: Remedy, cluster: Cluster) -> Remedy:
-    """Return a remedy with one edit of each object. It leaves the restarts to `fix`, which sees who needs one."""
-    edits = _edits(remedy, cluster)
+def _as_edit_of_objects(remedy: Remedy, cluster: Cluster) -> Remedy:
+    """Turn a remedy that edits the same mounted file in each pod into one edit of its ConfigMap or Secret.
+
+    The restarts are left to `fix`, which sees which pods need one. A remedy that does more than edit and restart
+    keeps its steps, and only gets the note to change the chart too. Any other remedy is returned unchanged.
+    """
+    edits = _edits_of_shared_files(remedy, cluster)
     if not edits:
         return remedy
     notes = (*remedy.notes, SAME_IN_CHART)

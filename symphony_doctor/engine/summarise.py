@@ -7,8 +7,8 @@ their ids and become the related findings of the summary.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Final
 
 from msgspec import Struct
@@ -21,15 +21,15 @@ from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Nats
 from symphony_doctor.model.words import first_few, join_names, plural
 
-_FEWEST: Final = 3
+_MIN_GROUP_SIZE: Final = 3
 """Findings of one check that are worth a summary."""
 
-_MAX_NAMED: Final = 3
+_MAX_NAMED_OBJECTS: Final = 3
 _MAX_EVIDENCE: Final = 20
 _MAX_REQUESTS: Final = 50
 """Remedies that a summary joins. Nobody types more by hand."""
 
-_BY_OBJECT: Final = frozenset({"prometheus", "junit", "sarif"})
+_FORMATS_WITHOUT_SUMMARIES: Final = frozenset({"prometheus", "junit", "sarif"})
 """Formats whose readers track each object by itself."""
 
 
@@ -44,149 +44,220 @@ class _Group(Struct, frozen=True):
     def includes(self, item: ReportedFinding) -> bool:
         """Tell whether a finding has the same thing in common."""
         if self.nodes:
-            return _nodes(item) == self.nodes
+            return _sorted_nodes(item) == self.nodes
         return self.account is not None and account_of(item.finding.subject) == self.account
 
 
 def summarise(report: Report, format_: str = "terminal") -> Report:
-    """Return the report for a format, with one root finding for each group of symptoms."""
-    groups = [] if format_ in _BY_OBJECT else _groups(report)
+    """Return the report with one summary for each group of similar symptoms that no finding explains.
+
+    The summary is a new root cause, and takes the place of the group's first finding. Formats for tools that track
+    each object get the report unchanged.
+    """
+    groups = [] if format_ in _FORMATS_WITHOUT_SUMMARIES else _symptom_groups(report)
     if not groups:
         return report
-    names = {each.account: each.account_name for each in report.overview.streams}
-    summaries: dict[str, ReportedFinding] = {}
+    account_names = {stream.account: stream.account_name for stream in report.overview.streams}
+    summary_by_member_id: dict[str, ReportedFinding] = {}
     for group in groups:
-        summary = _summary(group, names)
-        summaries |= {each.id: summary for each in (*group.members, *group.others)}
-    # a summary takes the place of its first finding; each root is followed by all that it explains
-    trees: dict[str, list[ReportedFinding]] = {}
-    tree: list[ReportedFinding] = []
-    for item in report.findings:
-        if item.id in summaries:
-            summary = summaries[item.id]
-            tree = trees.setdefault(summary.id, [summary])
-            tree.append(replace(item, cause=summary.id))
+        summary = _summary(group, account_names)
+        summary_by_member_id |= {item.id: summary for item in (*group.members, *group.others)}
+    return replace(report, findings=_insert_summaries(report.findings, summary_by_member_id))
+
+
+def _insert_summaries(
+    findings: Sequence[ReportedFinding], summary_by_member_id: dict[str, ReportedFinding]
+) -> tuple[ReportedFinding, ...]:
+    """Move each summarised finding, with all that it explains, below its summary.
+
+    In ``findings`` and in the result, each root cause is directly followed by all that it explains.
+    """
+    tree_by_root_id: dict[str, list[ReportedFinding]] = {}
+    current_tree: list[ReportedFinding] = []
+    for item in findings:
+        if item.id in summary_by_member_id:
+            summary = summary_by_member_id[item.id]
+            current_tree = tree_by_root_id.setdefault(summary.id, [summary])
+            current_tree.append(replace(item, cause=summary.id))
             continue
-        if item.cause is None or not trees:
-            tree = trees.setdefault(item.id, [])
-        tree.append(item)
-    return replace(report, findings=tuple(item for each in trees.values() for item in each))
+        begins_tree = item.cause is None or not tree_by_root_id
+        if begins_tree:
+            current_tree = tree_by_root_id.setdefault(item.id, [])
+        current_tree.append(item)
+    return tuple(chain.from_iterable(tree_by_root_id.values()))
 
 
-def _nodes(item: ReportedFinding) -> tuple[str, ...]:
+def _sorted_nodes(item: ReportedFinding) -> tuple[str, ...]:
     return tuple(sorted(set(item.finding.nodes)))
 
 
-def _groups(report: Report) -> list[_Group]:
-    """Return the groups. The worst and largest one takes in the symptoms of other checks that share its place."""
-    symptoms = [each for each in report.roots if each.symptom and each.severity > Severity.INFO]
-    by_code = by_key((item.code, item) for item in symptoms)
-    every = [group for items in by_code.values() for group in _divided(items, len(report.nodes))]
-    every.sort(key=lambda group: (-max(each.severity for each in group.members), -len(group.members)))
-    left = {each.id: each for each in symptoms}
+def _symptom_groups(report: Report) -> list[_Group]:
+    """Group the unexplained warnings and errors that are only symptoms, so that each is in at most one group.
+
+    The worst and largest groups are formed first. Each also takes in the symptoms of other checks on the same nodes or
+    in the same account. A group that has too few members left after that is dropped.
+    """
+    symptoms = [item for item in report.roots if item.symptom and item.severity > Severity.INFO]
+    candidates: list[_Group] = []
+    for symptoms_of_check in by_key((item.code, item) for item in symptoms).values():
+        candidates += _groups_of_check(symptoms_of_check, len(report.nodes))
+    candidates.sort(key=_worst_and_largest_first)
+    ungrouped = {item.id: item for item in symptoms}
     groups = []
-    for group in every:
-        members = [left[each.id] for each in group.members if each.id in left]
-        if len(members) >= _FEWEST:
-            first = members[0]
-            # a worse finding must not disappear under the title of a lesser one
-            others = [
-                each
-                for each in left.values()
-                if each.code != first.code and each.severity <= first.severity and group.includes(each)
-            ]
-            groups.append(replace(group, members=members, others=others))
-            for each in (*members, *others):
-                del left[each.id]
+    for candidate in candidates:
+        members = [ungrouped[item.id] for item in candidate.members if item.id in ungrouped]
+        if len(members) < _MIN_GROUP_SIZE:
+            continue
+        first = members[0]
+        of_other_checks = (item for item in ungrouped.values() if item.code != first.code)
+        # a worse finding must not disappear under the title of a lesser one
+        others = [item for item in of_other_checks if item.severity <= first.severity and candidate.includes(item)]
+        groups.append(replace(candidate, members=members, others=others))
+        for item in (*members, *others):
+            del ungrouped[item.id]
     return groups
 
 
-def _divided(items: list[ReportedFinding], node_count: int) -> Iterator[_Group]:
-    """Divide the findings of one check: first by the nodes of most of them, unless these are all nodes."""
-    while len(items) >= _FEWEST:
-        nodes, count = Counter(map(_nodes, items)).most_common(1)[0]
-        if count < _FEWEST or 2 * count < len(items) or len(nodes) >= node_count:
-            nodes = ()
-        members = [each for each in items if not nodes or _nodes(each) == nodes]
-        items = [each for each in items if nodes and _nodes(each) != nodes]
-        accounts = {account_of(each.finding.subject) for each in members}
-        yield _Group(members, nodes, accounts.pop() if len(accounts) == 1 else None, [])
+def _worst_and_largest_first(group: _Group) -> tuple[int, int]:
+    return -max(item.severity for item in group.members), -len(group.members)
 
 
-def _summary(group: _Group, names: dict[str, str]) -> ReportedFinding:
+def _groups_of_check(findings: list[ReportedFinding], node_count: int) -> Iterator[_Group]:
+    """Divide the findings of one check into groups.
+
+    As long as at least half of the remaining findings are on the same nodes, and these are not all nodes, they form a
+    group. The rest is one last group without common nodes, if it is large enough.
+    """
+    remaining = findings
+    while len(remaining) >= _MIN_GROUP_SIZE:
+        ((commonest_nodes, count),) = Counter(map(_sorted_nodes, remaining)).most_common(1)
+        are_enough = count >= _MIN_GROUP_SIZE and 2 * count >= len(remaining)
+        are_only_some_nodes = 0 < len(commonest_nodes) < node_count
+        if not (are_enough and are_only_some_nodes):
+            yield _new_group(remaining, nodes=())
+            return
+        yield _new_group([item for item in remaining if _sorted_nodes(item) == commonest_nodes], commonest_nodes)
+        remaining = [item for item in remaining if _sorted_nodes(item) != commonest_nodes]
+
+
+def _new_group(members: list[ReportedFinding], nodes: tuple[str, ...]) -> _Group:
+    accounts = {account_of(item.finding.subject) for item in members}
+    common_account = accounts.pop() if len(accounts) == 1 else None
+    return _Group(members, nodes, common_account, [])
+
+
+def _summary(group: _Group, account_names: dict[str, str]) -> ReportedFinding:
+    """Return the one finding that stands for a group. Its title counts the members, and names what they share."""
     first = group.members[0]
-    every = (*group.members, *group.others)
-    place = f" on {join_names(group.nodes)}" if group.nodes else ""
+    all_findings = (*group.members, *group.others)
+    title = f"{len(group.members):,} {first.symptom}"
     if group.nodes:
-        subject = Subject("node", ", ".join(group.nodes))
-    else:
-        subject = Subject("account", group.account) if group.account else Subject("cluster", first.name)
+        title += f" on {join_names(group.nodes)}"
     if group.account:
-        place += f" in account {names.get(group.account) or group.account}"
-    objects = first_few(dict.fromkeys(each.finding.subject.name for each in group.members), _MAX_NAMED)
-    more = f" {plural(len(group.others), 'finding')} of other checks may have the same cause." if group.others else ""
+        title += f" in account {account_names.get(group.account) or group.account}"
+    objects = first_few(dict.fromkeys(item.finding.subject.name for item in group.members), _MAX_NAMED_OBJECTS)
+    detail = f"These are {objects}. Their common cause is unknown."
+    if group.others:
+        detail += f" {plural(len(group.others), 'finding')} of other checks may have the same cause."
+    subject = _common_subject(group)
+    nodes = set(chain.from_iterable(item.finding.nodes for item in all_findings))
     finding = Finding(
-        title=f"{len(group.members):,} {first.symptom}{place}",
-        detail=f"These are {objects}. Their common cause is unknown.{more}",
+        title=title,
+        detail=detail,
         subject=subject,
-        nodes=tuple(sorted({node for each in every for node in each.finding.nodes})),
-        evidence=tuple(islice(_evidence(every), _MAX_EVIDENCE)),
-        remedies=tuple(_remedies(group.members)),
+        nodes=tuple(sorted(nodes)),
+        evidence=tuple(islice(_first_evidence_of_each(all_findings), _MAX_EVIDENCE)),
+        remedies=tuple(_summary_remedies(group.members)),
     )
-    # a single finding of the check can have the same subject
-    id_ = finding_id(first.code, replace(finding, subject=replace(subject, kind=f"summary of {subject.kind}")))
-    return replace(first, id=id_, finding=finding, symptom="", is_summary=True)
+    # a single finding of the check can have the same subject, and must not get the same ID
+    subject_for_id = replace(subject, kind=f"summary of {subject.kind}")
+    summary_id = finding_id(first.code, replace(finding, subject=subject_for_id))
+    return replace(first, id=summary_id, finding=finding, symptom="", is_summary=True)
 
 
-def _evidence(items: Sequence[ReportedFinding]) -> Iterator[EvidenceEntry]:
+def _common_subject(group: _Group) -> Subject:
+    """Return what the findings of a group share: their nodes, or else their account, or else only their check."""
+    if group.nodes:
+        return Subject("node", ", ".join(group.nodes))
+    if group.account:
+        return Subject("account", group.account)
+    return Subject("cluster", group.members[0].name)
+
+
+def _first_evidence_of_each(items: Sequence[ReportedFinding]) -> Iterator[EvidenceEntry]:
     for item in items:
         for entry in item.finding.evidence[:1]:
             yield replace(entry, actual=f"{item.finding.subject.name}: {entry.actual}")
 
 
-def _remedies(members: Sequence[ReportedFinding]) -> Iterator[Remedy]:
-    """Yield the requests of all findings, else the remedies of one. Those that do not fit all findings say so."""
-    if (requests := _all_requests(members)) is not None:
-        yield requests
+def _summary_remedies(members: Sequence[ReportedFinding]) -> Iterator[Remedy]:
+    """Yield the remedies of a summary: one with the requests for all members, or else those of one member.
+
+    A remedy that not all members have gets a follow-up, which says that it repairs only that member.
+    """
+    if (merged_remedy := _merged_request_remedy(members)) is not None:
+        yield merged_remedy
         return
     findings = [member.finding for member in members]
     # of the findings that share a restart, only one has it
     example = next(filter(_has_shared_restart, findings), findings[0])
+    follow_up = f"Apply the remedy of each related finding: this one is only for {example.subject.name}"
     for remedy in example.remedies:
-        is_shared = all(_alone(remedy) in map(_alone, finding.remedies) for finding in findings)
-        rest = f"Apply the remedy of each related finding: this one is only for {example.subject.name}"
-        yield remedy if is_shared else replace(remedy, follow_ups=(*remedy.follow_ups, rest))
+        original = _before_sharing_restart(remedy)
+        suits_all = all(original in map(_before_sharing_restart, finding.remedies) for finding in findings)
+        yield remedy if suits_all else replace(remedy, follow_ups=(*remedy.follow_ups, follow_up))
 
 
-def _alone(remedy: Remedy) -> Remedy:
+def _before_sharing_restart(remedy: Remedy) -> Remedy:
     return remedy.alone or remedy
 
 
 def _has_shared_restart(finding: Finding) -> bool:
-    return any(remedy.alone and step.operation for remedy in finding.remedies[:1] for step in remedy.procedure)
+    """Tell whether the first remedy of a finding contains the restart that it shares with other findings."""
+    if not finding.remedies:
+        return False
+    remedy = finding.remedies[0]
+    return bool(remedy.alone) and any(step.operation for step in remedy.procedure)
 
 
-def _all_requests(members: Sequence[ReportedFinding]) -> Remedy | None:
-    """Return one remedy with the first remedies that only send requests. A restart has to wait for all of them."""
-    firsts = {member.finding.subject: remedy for member in members for remedy in member.finding.remedies[:1]}
-    requests = {subject: remedy for subject, remedy in firsts.items() if _only_sends_requests(remedy)}
+def _merged_request_remedy(members: Sequence[ReportedFinding]) -> Remedy | None:
+    """Merge the first remedies of the findings into one, as far as they only send requests to NATS.
+
+    Remedies with a restart are left out, because a restart has to wait for all requests. Return ``None`` if there is
+    nothing to merge, if all findings have the same remedy anyway, or if there are too many requests to type.
+    """
+    first_remedies = {
+        member.finding.subject: member.finding.remedies[0] for member in members if member.finding.remedies
+    }
+    requests = {subject: remedy for subject, remedy in first_remedies.items() if _only_sends_requests(remedy)}
     remedies = list(dict.fromkeys(requests.values()))
-    if not remedies or len(set(firsts.values())) == 1 or len(remedies) > _MAX_REQUESTS:
+    are_all_same = len(set(first_remedies.values())) == 1
+    if not remedies or are_all_same or len(remedies) > _MAX_REQUESTS:
         return None
-    title, *follow_ups = dict.fromkeys(line for remedy in remedies for line in (remedy.title, *remedy.follow_ups))
+    merged = _merge_remedies(remedies)
     if len(requests) < len(members):
-        names = first_few((subject.name for subject in requests), _MAX_NAMED)
-        follow_ups.append(f"Diagnose again: this is only for {names}")
+        names = first_few((subject.name for subject in requests), _MAX_NAMED_OBJECTS)
+        return replace(merged, follow_ups=(*merged.follow_ups, f"Diagnose again: this is only for {names}"))
+    return merged
+
+
+def _merge_remedies(remedies: list[Remedy]) -> Remedy:
+    """Return one remedy with the steps of all, and the highest of their risks. Further titles become follow-ups."""
+    title, *follow_ups = _distinct_lines((remedy.title, *remedy.follow_ups) for remedy in remedies)
     return replace(
         remedies[0],
         title=title,
-        preconditions=tuple(dict.fromkeys(line for remedy in remedies for line in remedy.preconditions)),
+        preconditions=_distinct_lines(remedy.preconditions for remedy in remedies),
         follow_ups=tuple(follow_ups),
-        costs=tuple(dict.fromkeys(line for remedy in remedies for line in remedy.costs)),
-        commands=tuple(command for remedy in remedies for command in remedy.commands),
-        procedure=tuple(step for remedy in remedies for step in remedy.procedure),
+        costs=_distinct_lines(remedy.costs for remedy in remedies),
+        commands=tuple(chain.from_iterable(remedy.commands for remedy in remedies)),
+        procedure=tuple(chain.from_iterable(remedy.procedure for remedy in remedies)),
         risk=max((remedy.risk for remedy in remedies), key=list(Risk).index),
     )
+
+
+def _distinct_lines(groups_of_lines: Iterable[Iterable[str]]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(chain.from_iterable(groups_of_lines)))
 
 
 def _only_sends_requests(remedy: Remedy) -> bool:

@@ -15,23 +15,29 @@ _TIMEOUTS: Final = SLOW_READS | {Reason.REQUEST_TIMED_OUT, Reason.LOG_TIMED_OUT}
 
 
 def timeouts_of(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[Gap, ...]:
-    """Return the first timeout of each node; that of its log only if there is no other.
+    """Return one timed-out read for each node that has any. A timeout of its log counts only if there is no other.
 
-    That a node which is down does not respond is a finding, and not a reason for missing ones.
+    The gaps of checks on a node that is down are left out: that it does not respond is a finding of its own.
     """
-    down = {node.name for node in cluster.nodes if node.is_down}
-    gaps = [Gap(node.name, missing) for node in cluster.nodes for missing in _failures(node)]
+    down_nodes = {node.name for node in cluster.nodes if node.is_down}
+    gaps: list[Gap] = []
+    for node in cluster.nodes:
+        gaps.extend(Gap(node.name, missing) for missing in _missing_evidence(node))
     for result in results:
-        gaps.extend(gap for gap in result.gaps if gap.node not in down)
-    first: dict[str | None, Gap] = {}
-    for gap in sorted(gaps, key=lambda gap: gap.missing.reason is Reason.LOG_TIMED_OUT):
+        gaps.extend(gap for gap in result.gaps if gap.node not in down_nodes)
+    gaps_with_logs_last = sorted(gaps, key=lambda gap: gap.missing.reason is Reason.LOG_TIMED_OUT)
+    timeout_by_node: dict[str | None, Gap] = {}
+    for gap in gaps_with_logs_last:
         if gap.missing.reason in _TIMEOUTS and gap.missing.state is State.TIMED_OUT:
-            first.setdefault(gap.node, gap)
-    return tuple(first.values())
+            timeout_by_node.setdefault(gap.node, gap)
+    return tuple(timeout_by_node.values())
 
 
-def _failures(node: Node) -> Iterator[Missing]:
-    """Yield why evidence of a node is missing or incomplete."""
+def _missing_evidence(node: Node) -> Iterator[Missing]:
+    """Yield the reason for each part of a node's evidence that is missing or incomplete.
+
+    Of a node that is down, only the files count, and only if the doctor could read its nats.config.
+    """
     if node.is_down and isinstance(node.nats_config, Missing):
         return
     parts: list[Evidence[object]] = [node.nats_config, node.symphony_config, node.account_files]

@@ -29,39 +29,63 @@ _NO_RESTART: Final = "Do not restart any node yet"
 
 
 def with_tls_remedies(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
-    """Return the findings, with the repair of a node's TLS in place of the remedies that see only one of its flaws."""
-    errors = [found for found in findings if found.severity >= Severity.ERROR]
-    about_tls = [found for found in errors if DamagedFiles.TLS in found.traits.from_damaged_files]
-    remedies: dict[str, Remedy] = {}
-    if about_tls and (renewal := _renewal_of_all(cluster)):
-        remedies = {found.id: renewal for found in about_tls if found.finding.subject.kind == "certificate"}
+    """Give all errors about the TLS of a node one common remedy, because each check sees only one of the flaws.
+
+    If many certificates have expired, the errors about certificates share one renewal for all nodes instead.
+    """
+    errors = [item for item in findings if item.severity >= Severity.ERROR]
+    tls_errors = [item for item in errors if DamagedFiles.TLS in item.traits.from_damaged_files]
+    remedy_by_id: dict[str, Remedy] = {}
+    if tls_errors and (renewal := _renewal_of_many_remedy(cluster)):
+        remedy_by_id = {item.id: renewal for item in tls_errors if item.finding.subject.kind == "certificate"}
+    # an error about several nodes gets the remedy of only one, and a node that is down comes first
     for node in sorted(cluster.nodes, key=lambda node: not node.is_down):
-        own = [found for found in about_tls if node.name in found.finding.nodes and found.id not in remedies]
-        if own and (remedy := _remedy(cluster, node, own)):
-            remedies.update((found.id, remedy) for found in own)
-    return tuple(found.with_remedies((remedies[found.id],)) if found.id in remedies else found for found in findings)
+        node_errors = [item for item in tls_errors if node.name in item.finding.nodes and item.id not in remedy_by_id]
+        if node_errors and (remedy := _tls_remedy_of_node(cluster, node, node_errors)):
+            remedy_by_id.update((item.id, remedy) for item in node_errors)
+    return tuple(item.with_remedies((remedy_by_id[item.id],)) if item.id in remedy_by_id else item for item in findings)
 
 
-def _remedy(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> Remedy | None:
+def _tls_remedy_of_node(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> Remedy | None:
+    """Return the one remedy for the TLS errors of a node, or ``None`` if the findings should keep their own remedies.
+
+    Files from a Secret or ConfigMap are restored there. A damaged nats.config, or files that a peer can supply, lead to
+    a rebuild of the node. Otherwise an operator must install a certificate, or the node only needs to load its files.
+    """
     if any(chain.node == node.name and chain.is_certain for chain in incomplete_chains(cluster)):
         return None  # the certificate is good, and the finding names the missing intermediate certificate
     repair = tls_repair_of(cluster, node)
-    if (repair.sources or repair.tasks) and (origins := _tls_origins(cluster, node, repair)):
+    peers_can_supply_files = bool(repair.sources)
+    needs_operator = bool(repair.tasks)
+    needs_new_files = peers_can_supply_files or needs_operator
+    if needs_new_files and (origins := _tls_origins(cluster, node, repair)):
         title = f"Put valid files into {describe_keys(origins)}"
         return _restore_in_objects(cluster, title, origins, *_tasks_for_shared_files(cluster, node, repair))
-    if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
-        is_about_tls = repair.sources or repair.tasks or any(found.code == "RT007" for found in findings)
+    is_nats_config_damaged = any(damaged.file == NATS for damaged in damage_of(cluster, node))
+    if is_nats_config_damaged:
+        # RT007 reports that the TLS of the routes differs between nodes
+        is_about_tls = needs_new_files or any(item.code == "RT007" for item in findings)
         return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
-    if repair.sources:
+    if peers_can_supply_files:
         return rebuild(cluster, node)
-    if not repair.tasks:
-        return _remedy_for_readable_files(cluster, node, repair)
-    if any(peer.directory is None for peer in cluster.nodes) and "://" not in (node.directory or ""):
+    if needs_operator:
+        return _manual_installation_remedy(cluster, node)
+    return _remedy_for_readable_files(cluster, node, repair)
+
+
+def _manual_installation_remedy(cluster: Cluster, node: Node) -> Remedy:
+    """Return the tasks with which an operator installs TLS files, or the advice to look on unread peers first."""
+    has_unread_peers = any(peer.directory is None for peer in cluster.nodes)
+    is_local = "://" not in (node.directory or "")
+    if has_unread_peers and is_local:
         title = f"Read the files of the other nodes, to see whether they have the TLS files that {node.name} needs"
         return Remedy(title, (Doctor("run", ("--ssh",)),))
     # the tasks of all nodes, because one finding can concern several of them
-    title, *tasks = (task for other in cluster.nodes for task in tls_repair_of(cluster, other).tasks)
-    return Remedy(title, (), follow_ups=(*tasks, f"Run {doctor_command('fix')}"))
+    tasks: list[str] = []
+    for other in cluster.nodes:
+        tasks += tls_repair_of(cluster, other).tasks
+    title, *further_tasks = tasks
+    return Remedy(title, (), follow_ups=(*further_tasks, f"Run {doctor_command('fix')}"))
 
 
 def _tls_origins(cluster: Cluster, node: Node, repair: TlsRepair) -> list[ObjectKey]:
@@ -77,11 +101,13 @@ def _tasks_for_shared_files(cluster: Cluster, node: Node, repair: TlsRepair) -> 
     """Return the tasks before a mounted certificate is replaced. One that several pods mount must suit them all."""
     tasks = repair.tasks[:-1]  # the last one would install the files on the node
     nodes = tls_nodes(cluster)
-    origins = {name: origin_of(cluster.node(name), own.files.certificate.path) for name, own in nodes.items()}
-    sharers = [name for name, origin in origins.items() if origin == origins[node.name]]
-    if not tasks or len(sharers) == 1:
+    origins = {name: origin_of(cluster.node(name), tls_node.files.certificate.path) for name, tls_node in nodes.items()}
+    nodes_with_same_certificate = [name for name, origin in origins.items() if origin == origins[node.name]]
+    if not tasks or len(nodes_with_same_certificate) == 1:
         return tasks
-    return (f"If you issue a new certificate, make it valid for the routes to {join_names(sharers)}",)
+    return (
+        f"If you issue a new certificate, make it valid for the routes to {join_names(nodes_with_same_certificate)}",
+    )
 
 
 def _restore_in_objects(cluster: Cluster, title: str, origins: Sequence[ObjectKey], *preconditions: str) -> Remedy:
@@ -90,17 +116,25 @@ def _restore_in_objects(cluster: Cluster, title: str, origins: Sequence[ObjectKe
 
 
 def _remedy_for_readable_files(cluster: Cluster, node: Node, repair: TlsRepair) -> Remedy | None:
-    """Return the remedy for TLS files that no peer can improve: a restart to load them, unless no node trusts them."""
-    own = tls_nodes(cluster).get(node.name)
-    if own is None or own.files.content is None or not own.files.is_for_routes or cannot_start(node):
+    """Return the remedy for a node whose TLS files are intact, so that no peer needs to supply any.
+
+    If the server still presents another certificate than its file has, a restart loads the new one. But if no node
+    trusts the new certificate, it must be replaced. Return ``None`` if neither applies.
+    """
+    tls_node = tls_nodes(cluster).get(node.name)
+    if tls_node is None:
         return None
-    is_untrusted = is_trusted_by_no_node(cluster, own)
+    certificate_in_file = tls_node.files.content
+    if certificate_in_file is None or not tls_node.files.is_for_routes or cannot_start(node):
+        return None  # no restart would load a certificate for the routes
+    is_untrusted = is_trusted_by_no_node(cluster, tls_node)
     if is_untrusted and (origins := _tls_origins(cluster, node, repair)):
         title = f"Put a certificate that ca_file accepts, and its key, into {describe_keys(origins)}"
         return _restore_in_objects(cluster, title, origins, _NO_RESTART)
-    presented = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
-    if presented <= {"", own.files.content.digest} or own.files.content.refused_roles:
-        return None
+    presented_digests = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
+    presents_other_certificate = bool(presented_digests - {"", certificate_in_file.digest})
+    if not presents_other_certificate or certificate_in_file.refused_roles:
+        return None  # the file is loaded already, or its certificate is unfit for routes
     if is_untrusted:
         return _take_back_certificates(cluster)
     title = f"Restart Symphony on {node.name}: it then loads the new certificate"
@@ -119,34 +153,48 @@ def _take_back_certificates(cluster: Cluster) -> Remedy:
     )
 
 
-def _renewal_of_all(cluster: Cluster) -> Remedy | None:
-    """Return the procedure for so many expired certificates that the doctor cannot restart the nodes itself."""
-    expired = [node for node in cluster.nodes if presents_expired(node, cluster.observed_at)]
-    others = [node for node in cluster.nodes if not node.is_down and node not in expired]
-    can_rejoin = len(others) + 1 >= cluster.majority
-    if len(expired) <= 1 or (can_rejoin and len(expired) < cluster.majority):
+def _renewal_of_many_remedy(cluster: Cluster) -> Remedy | None:
+    """Return the manual renewal for so many expired certificates that the doctor cannot restart the nodes itself.
+
+    Return ``None`` if only one has expired, or only a minority whose nodes can rejoin one at a time.
+    """
+    expired_nodes = [node for node in cluster.nodes if presents_expired(node, cluster.observed_at)]
+    valid_nodes = [node for node in cluster.nodes if not node.is_down and node not in expired_nodes]
+    # a renewed node can only connect to those with a valid certificate, and must reach a majority with them
+    can_rejoin_alone = len(valid_nodes) + 1 >= cluster.majority
+    is_minority = len(expired_nodes) < cluster.majority
+    if len(expired_nodes) <= 1 or (can_rejoin_alone and is_minority):
         return None
-    names = [node.name for node in expired]
-    restart = "together, because one alone cannot rejoin"
-    costs: tuple[str, ...] = ("Writes fail during such a restart, and streams in memory lose their messages",)
-    if can_rejoin:
-        restart = "one at a time, before any other node"
-        costs = ()
-    tasks = list(dict.fromkeys(task for node in expired if (task := _renewal_of(node, cluster.observed_at))))
-    preconditions = ("Restart nothing until all nodes have their new files",) if tasks else ()
-    title, *follow_ups = (*tasks, f"Reload NATS on {join_names(names)} if Symphony can, else restart them {restart}")
-    remedy = Remedy(title, (), preconditions=preconditions, follow_ups=tuple(follow_ups), costs=costs)
-    if any(node.directory is None for node in expired):
-        return remedy  # only their files show whether they can start again
-    if can_rejoin:
-        return replace(remedy, risk=Risk.DISRUPTIVE)  # `ok-to-stop` cannot log in to a majority
-    # the doctor cannot log in to see what the outage costs, so `fix` must not decide on it
-    check = ByHand(heading="Make sure that all nodes have their new certificates")
-    steps = (check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3))
+    remedy = _renewal_instructions(expired_nodes, cluster.observed_at, can_rejoin_alone=can_rejoin_alone)
+    if any(node.directory is None for node in expired_nodes):
+        return remedy  # without commands: only their files show whether they can start again
+    if can_rejoin_alone:
+        return replace(remedy, risk=Risk.DISRUPTIVE)  # without commands: `ok-to-stop` cannot log in to a majority
+    # the doctor cannot log in to see what the outage costs, so a manual step keeps `fix` from deciding on it
+    manual_check = ByHand(heading="Make sure that all nodes have their new certificates")
+    names = [node.name for node in expired_nodes]
+    steps = (manual_check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3))
     return replace(remedy, commands=steps, risk=Risk.DISRUPTIVE)
 
 
-def _renewal_of(node: Node, now: float) -> str:
+def _renewal_instructions(expired_nodes: list[Node], now: float, *, can_rejoin_alone: bool) -> Remedy:
+    """Return a remedy without commands: reissue each expired certificate, and then reload or restart its node."""
+    costs: tuple[str, ...]
+    if can_rejoin_alone:
+        order = "one at a time, before any other node"
+        costs = ()
+    else:
+        order = "together, because one alone cannot rejoin"
+        costs = ("Writes fail during such a restart, and streams in memory lose their messages",)
+    distinct_tasks = dict.fromkeys(_renewal_task(node, now) for node in expired_nodes)
+    tasks = [task for task in distinct_tasks if task]
+    preconditions = ("Restart nothing until all nodes have their new files",) if tasks else ()
+    names = join_names([node.name for node in expired_nodes])
+    title, *follow_ups = (*tasks, f"Reload NATS on {names} if Symphony can, else restart them {order}")
+    return Remedy(title, (), preconditions=preconditions, follow_ups=tuple(follow_ups), costs=costs)
+
+
+def _renewal_task(node: Node, now: float) -> str:
     """Return the instruction to renew the expired certificate of a node; empty if its file is new already."""
     entries = route_certificates(node)
     if any(not entry.live and entry.certificate.get().not_after > now for entry in entries):

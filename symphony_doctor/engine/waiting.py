@@ -7,6 +7,7 @@ only for findings about settings, and only if no evidence is still to come.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
@@ -37,35 +38,39 @@ def needs_operator(check: Check) -> bool:
 
 
 def seconds_until_futile(report: Report, cluster: Cluster, checks: Iterable[Check]) -> float | None:
-    """Return how long the findings of a report must stay the same to end a wait; ``None`` if waiting may help."""
-    lasting = {check.code: check for check in checks if needs_operator(check)}
-    problems = [found for found in report.findings if found.severity > Severity.INFO]
-    roots = [found for found in report.roots if found.severity > Severity.INFO]
-    if _awaits_evidence(report) or any(root.code not in lasting for root in roots):
+    """Return for how many seconds the findings of a report must stay the same before ``--wait`` gives up early.
+
+    Return ``None`` if waiting may help, because evidence is outstanding or a root cause can pass by itself. If only an
+    operator can remove the root causes, return 0, or ``SETTLING_SECONDS`` if the cluster may still be changing.
+    """
+    persistent_checks = {check.code: check for check in checks if needs_operator(check)}
+    problems = [item for item in report.findings if item.severity > Severity.INFO]
+    roots = [item for item in report.roots if item.severity > Severity.INFO]
+    if _awaits_evidence(report) or any(root.code not in persistent_checks for root in roots):
         return None
-    symptoms = [found for found in problems if found.code not in lasting]
-    # the cause of a symptom can be misjudged, so its end must not matter for the verdict
-    if any(_root_of(symptom, report).severity < Severity.ERROR for symptom in symptoms):
+    passing_symptoms = [item for item in problems if item.code not in persistent_checks]
+    # the cause of a symptom can be misjudged, so give up only if the verdict stays an error without the symptom
+    if any(_root_of(symptom, report).severity < Severity.ERROR for symptom in passing_symptoms):
         return None
-    # Kubernetes replaces files and pods by itself
-    is_changing = any(node.is_down or isinstance(node.pod, Seen) for node in cluster.nodes)
+    # a node may be starting, and Kubernetes replaces files and pods by itself
+    may_nodes_change = any(node.is_down or isinstance(node.pod, Seen) for node in cluster.nodes)
     # Symphony changes its buckets soon after its start
-    is_about_servers = any(not _SETTINGS.issuperset(lasting[root.code].needs) for root in roots)
-    return (
-        SETTLING_SECONDS if symptoms or is_changing or (is_about_servers and _may_have_just_started(cluster)) else 0.0
-    )
+    is_about_servers = any(not _SETTINGS.issuperset(persistent_checks[root.code].needs) for root in roots)
+    may_buckets_change = is_about_servers and _may_have_just_started(cluster)
+    return SETTLING_SECONDS if passing_symptoms or may_nodes_change or may_buckets_change else 0.0
 
 
 def _awaits_evidence(report: Report) -> bool:
     """Tell whether evidence is missing for another reason than the permissions of files."""
-    gaps = (gap for result in report.results if result.unproven for gap in result.gaps)
+    gaps = chain.from_iterable(result.gaps for result in report.results if result.unproven)
     reasons = {gap.missing.reason for gap in gaps if gap.missing.state not in {State.NOT_ASKED, State.ABSENT}}
-    return bool(report.unseen) or (report.is_unproven and not (reasons and reasons <= _CLOSED_FILES))
+    lacks_only_permissions = bool(reasons) and reasons <= _CLOSED_FILES
+    return bool(report.unseen) or (report.is_unproven and not lacks_only_permissions)
 
 
-def _root_of(found: ReportedFinding, report: Report) -> ReportedFinding:
-    cause = next((other for other in report.findings if other.id == found.cause), None)
-    return found if cause is None else _root_of(cause, report)
+def _root_of(item: ReportedFinding, report: Report) -> ReportedFinding:
+    cause = next((other for other in report.findings if other.id == item.cause), None)
+    return item if cause is None else _root_of(cause, report)
 
 
 def _may_have_just_started(cluster: Cluster) -> bool:
@@ -74,20 +79,25 @@ def _may_have_just_started(cluster: Cluster) -> bool:
 
 
 def without_repeated_waits(outcomes: Collection[Outcome], seconds: float) -> tuple[Outcome, ...]:
-    """Return the outcomes for a command that waits ``seconds``, without the remedies' advice to do just that."""
-    found = []
+    """Remove from all remedies the advice to wait for up to ``seconds``, because the command has done so itself.
+
+    A finding that only an operator can remove loses such advice of any length.
+    """
+    revised_outcomes = []
     for outcome in outcomes:
-        longest = float("inf") if needs_operator(outcome.check) else seconds
-        findings = (
-            replace(finding, remedies=tuple(_without_wait(remedy, longest) for remedy in finding.remedies))
-            for finding in outcome.findings
-        )
-        found.append(replace(outcome, findings=tuple(findings)))
-    return tuple(found)
+        max_seconds = float("inf") if needs_operator(outcome.check) else seconds
+        findings = []
+        for finding in outcome.findings:
+            remedies = tuple(_without_wait(remedy, max_seconds) for remedy in finding.remedies)
+            findings.append(replace(finding, remedies=remedies))
+        revised_outcomes.append(replace(outcome, findings=tuple(findings)))
+    return tuple(revised_outcomes)
 
 
-def _without_wait(remedy: Remedy, longest: float) -> Remedy:
-    """Remove the waits of at most ``longest`` seconds, unless a step changes something that they could wait for."""
-    kept = tuple(step for step in remedy.commands if not (isinstance(step, Wait) and step.minutes * 60 <= longest))
-    only_reads = all(isinstance(step, RemedyStep) and step.only_reads for step in kept)
-    return replace(remedy, commands=kept) if only_reads and remedy.action is None else remedy
+def _without_wait(remedy: Remedy, max_seconds: float) -> Remedy:
+    """Remove the waits of at most ``max_seconds`` seconds, unless a step changes something that they could wait for."""
+    remaining_steps = tuple(
+        step for step in remedy.commands if not (isinstance(step, Wait) and step.minutes * 60 <= max_seconds)
+    )
+    only_reads = all(isinstance(step, RemedyStep) and step.only_reads for step in remaining_steps)
+    return replace(remedy, commands=remaining_steps) if only_reads and remedy.action is None else remedy

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -15,57 +16,78 @@ _RootCodes: TypeAlias = dict[tuple[str, str], set[str]]
 
 
 def with_waits(report: Report) -> Report:
-    """Replace the words on each blocker by the codes of the root causes that report it.
+    """Let each blocked remedy refer to the finding that must be repaired first, in place of describing the blocker.
 
-    A finding that reports a blocker can follow from another one, which is then named. The words stay if no such finding
-    is in the report, as after a mute. A finding that can wait itself is never named, so no two wait for each other.
+    The remedy names the code of that finding's root cause, which is then listed before it. The description stays if
+    the report has no such finding, as after a mute. A finding that waits itself is never named, so no two findings
+    wait for each other.
     """
     root_codes = _root_codes(report)
-    findings = (
-        found.with_remedies(_naming(remedy, found, root_codes) for remedy in found.finding.remedies)
-        for found in report.findings
-    )
-    return replace(report, findings=_awaited_first(list(findings)))
+    findings = []
+    for item in report.findings:
+        remedies = (_with_awaited_codes(remedy, item.code, root_codes) for remedy in item.finding.remedies)
+        findings.append(item.with_remedies(remedies))
+    return replace(report, findings=_awaited_first(findings))
 
 
 def _awaited_first(findings: list[ReportedFinding]) -> tuple[ReportedFinding, ...]:
-    """Move each root cause before the first one of its severity that waits for it, with all that it explains."""
-    by_id = {found.id: found for found in findings}
-    trees = findings_by_root(findings)
-    roots = [by_id[root] for root in trees]
-    roots_by_kind = by_key(((root.code, root.severity), root) for root in roots)
-    ordered: dict[str, list[ReportedFinding]] = {}
+    """Reorder the root causes, so that each precedes those of the same severity whose first remedy waits for it.
+
+    A root cause moves together with all the findings that it explains.
+    """
+    by_id = {item.id: item for item in findings}
+    tree_by_root_id = findings_by_root(findings)
+    roots = [by_id[finding_id] for finding_id in tree_by_root_id]
+    roots_by_code_and_severity = by_key(((root.code, root.severity), root) for root in roots)
+    ordered_trees: dict[str, list[ReportedFinding]] = {}
     for root in roots:
-        # a warning of a loss stays on top
-        firsts = () if root.code.startswith("DL") else root.finding.remedies[:1]
-        for code in (code for remedy in firsts for code in remedy.after):
-            for awaited in roots_by_kind.pop((code, root.severity), ()):
-                ordered.setdefault(awaited.id, trees[awaited.id])
-        ordered.setdefault(root.id, trees[root.id])
-    return tuple(found for tree in ordered.values() for found in tree)
+        # a warning of a loss of data stays on top
+        may_be_overtaken = not root.code.startswith("DL")
+        if may_be_overtaken and root.finding.remedies:
+            for awaited_code in root.finding.remedies[0].after:
+                for awaited in roots_by_code_and_severity.pop((awaited_code, root.severity), ()):
+                    ordered_trees.setdefault(awaited.id, tree_by_root_id[awaited.id])
+        ordered_trees.setdefault(root.id, tree_by_root_id[root.id])
+    return tuple(chain.from_iterable(ordered_trees.values()))
 
 
 def _root_codes(report: Report) -> _RootCodes:
-    by_id = {found.id: found for found in report.findings}
+    """Return the codes of the errors that a remedy can wait for, by the code and node of each finding that they end.
+
+    An empty node stands for any node.
+    """
+    by_id = {item.id: item for item in report.findings}
     codes: _RootCodes = {}
-    for found in report.findings:
-        root = by_id[root_id(found, by_id)]
-        if root.severity >= Severity.ERROR and not found.only_waits and not _waits(root):
-            for node in ("", *found.finding.nodes):
-                codes.setdefault((found.code, node), set()).add(root.code)
+    for item in report.findings:
+        root = by_id[root_id(item, by_id)]
+        if root.severity >= Severity.ERROR and not item.only_waits and not _waits_for_another(root):
+            for node in ("", *item.finding.nodes):
+                codes.setdefault((item.code, node), set()).add(root.code)
     return codes
 
 
-def _waits(found: ReportedFinding) -> bool:
-    firsts = found.finding.remedies[:1]
-    return any(remedy.after or any(blocker.causes for blocker in remedy.blockers) for remedy in firsts)
+def _waits_for_another(item: ReportedFinding) -> bool:
+    """Tell whether the first remedy of a finding waits for another finding, or has a blocker that one may report."""
+    if not item.finding.remedies:
+        return False
+    remedy = item.finding.remedies[0]
+    return bool(remedy.after) or any(blocker.causes for blocker in remedy.blockers)
 
 
-def _naming(remedy: Remedy, own: ReportedFinding, root_codes: _RootCodes) -> Remedy:
-    if own.code in remedy.after:
-        remedy = replace(remedy, after=tuple(code for code in remedy.after if code != own.code))
+def _with_awaited_codes(remedy: Remedy, own_code: str, root_codes: _RootCodes) -> Remedy:
+    """Replace the preconditions that describe a remedy's blockers by the codes of the root causes that report them.
+
+    A remedy never waits for ``own_code``, which is the code of its own finding.
+    """
+    if own_code in remedy.after:
+        remedy = replace(remedy, after=tuple(code for code in remedy.after if code != own_code))
     for blocker in remedy.blockers:
-        if codes := {code for cause in blocker.causes for code in root_codes.get(cause, ())} - {own.code}:
-            others = tuple(line for line in remedy.preconditions if line not in blocker.lines)
-            remedy = replace(remedy, after=tuple(dict.fromkeys((*remedy.after, *sorted(codes)))), preconditions=others)
+        awaited_codes: set[str] = set()
+        for cause in blocker.causes:
+            awaited_codes.update(root_codes.get(cause, ()))
+        awaited_codes.discard(own_code)
+        if awaited_codes:
+            after = tuple(dict.fromkeys((*remedy.after, *sorted(awaited_codes))))
+            preconditions = tuple(line for line in remedy.preconditions if line not in blocker.lines)
+            remedy = replace(remedy, after=after, preconditions=preconditions)
     return remedy
