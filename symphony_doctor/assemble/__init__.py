@@ -16,9 +16,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from itertools import groupby
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -54,6 +54,8 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, Stat
 from symphony_doctor.model.identity import Located, Token
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.load_balancer import LoadBalancer
+from symphony_doctor.model.lookup import items_of
+from symphony_doctor.model.server import RouteGreeting
 from symphony_doctor.sources.observation import (
     BackupDirectory,
     ExtensionAnswers,
@@ -77,104 +79,196 @@ __all__ = ["Scope", "assemble", "build_cluster", "match_servers_to_nodes"]
 
 
 def assemble(observations: Iterable[Observation], observed_at: float, scope: Scope) -> Cluster:
-    """Build the snapshot; the order of the observations does not matter.
+    """Combine the observations of all sources into one ``Cluster``. Their order does not matter.
 
-    Raises ``UsageError`` where it cannot be told which node a log that was given is of.
+    The servers of other clusters are set apart first. Then the nodes are identified, and their evidence is merged.
+    Last comes the evidence about the whole cluster. Raise ``UsageError`` if a given log fits no node.
     """
-    every = list(observations)
-    files = sorted((each for each in every if isinstance(each, NodeFiles)), key=lambda each: each.directory)
-    files = with_data_directories(files)
-    answers = _in_one_order(each for each in every if isinstance(each, ServerAnswers))
-    probed = sorted((each for each in every if isinstance(each, RouteProbe)), key=_failure_last)
-    probes = {each.address: each.answer for each in probed}
-    answering = {each.address: each.answer for each in reversed(probed)}
-    shown = {each.address: each.certificate for each in probed}
-    ports = sorted((each for each in every if isinstance(each, PortProbe)), key=repr)
-    pack = _best([each.tokens for each in every if isinstance(each, ResolverPack)])
-    listings = _listings(each for each in every if isinstance(each, StreamListing))
+    observed = list(observations)
+    files = with_data_directories(sorted(_of_type(observed, NodeFiles), key=lambda node: node.directory))
+    answers = _in_stable_order(_of_type(observed, ServerAnswers))
+    listings = _one_listing_per_account(_of_type(observed, StreamListing))
+    given_logs = sorted(_of_type(observed, GivenLog), key=lambda log: log.path)
+    route_probes = sorted(_of_type(observed, RouteProbe), key=_failure_last)
+
     foreign = foreign_answers(files, answers, listings)
-    answers = [each for each in answers if each.server_id not in foreign]
-    foreign_names = {each.server_name for each in foreign.values()}
-    files = [each for each in files if not (each.is_presumed and (each.server_name or "") in foreign_names)]
-    unreachable = unreachable_servers(files, answers)
+    answers = [answered for answered in answers if answered.server_id not in foreign]
+    files = _without_foreign_hosts(files, foreign)
 
-    def members_of(read: list[NodeFiles]) -> tuple[list[NodeDraft], RouteMap, tuple[str, ...]]:
-        found, doubles = without_duplicates(find_members(read, answers, unreachable, scope, frozenset(foreign)))
-        found = with_probes([replace(each, node=with_reported_settings(each.node)) for each in found], ports)
-        routes = without_foreign_addresses(map_routes(found, answering), found, answering, foreign)
-        return with_expected(found, routes, answers, scope), routes, doubles
+    evidence = _ServerEvidence(
+        answers=answers,
+        unreachable=unreachable_servers(files, answers),
+        foreign=foreign,
+        # to identify a node, a probe that got an answer wins
+        route_greetings={probe.address: probe.answer for probe in reversed(route_probes)},
+        port_probes=sorted(_of_type(observed, PortProbe), key=repr),
+    )
+    members, routes, duplicate_messages = _identify_nodes(files, evidence, scope)
+    members = with_ui(members, _of_type(observed, UiAnswers))
 
-    unread = [each for each in files if is_unread_host(each)]
-    read = [each for each in files if not is_unread_host(each)]
-    members, routes, doubles = members_of(read)
-    members, left = with_unread_hosts(members, routes, unread)
-    # a route may name a host that is not a node's, but its store then has other peers
-    _, own_peers = stored_peers(each for each in files if not each.is_presumed)
-    if further := [each for each in left if not each.is_presumed or own_peers & stored_peers((each,))[1]]:
-        members, routes, doubles = members_of([*read, *further])
-        members, _ = with_unread_hosts(members, routes, (each for each in unread if each not in left))
-    members = with_ui(members, (each for each in every if isinstance(each, UiAnswers)))
-    given = sorted((each for each in every if isinstance(each, GivenLog)), key=lambda each: each.path)
-    joined = with_logs(merge_nodes(members, routes, probes, shown, pack, unreachable, scope, listings), given)
-    nodes = [without_foreign_routes(node, foreign) for node in joined]
-    balancers = list(dict.fromkeys(each.balancer for each in every if isinstance(each, LoadBalancerFile)))
-    given_claims = {each.claims for each in every if isinstance(each, GivenCredentials)}
-    claims = sorted(given_claims, key=lambda each: (each.where, each.value.digest))
+    # for the checks, a probe that failed wins
+    greeting_by_address = {probe.address: probe.answer for probe in route_probes}
+    certificate_by_address = {probe.address: probe.certificate for probe in route_probes}
+    account_jwts = _best_evidence([pack.tokens for pack in _of_type(observed, ResolverPack)])
+    merged_nodes = merge_nodes(
+        members,
+        routes,
+        greeting_by_address,
+        certificate_by_address,
+        account_jwts,
+        evidence.unreachable,
+        scope,
+        listings,
+    )
+    merged_nodes = with_logs(merged_nodes, given_logs)
+    nodes = [without_foreign_routes(node, foreign) for node in merged_nodes]
     return replace(
-        build_cluster(nodes, observed_at),
-        load_balancers=_load_balancers(balancers, nodes),
-        cluster_info=_best([each.info for each in every if isinstance(each, ServiceAnswer)])
-        or scope.why(Reason.NOT_GIVEN, "credentials of an account with access to it (a second --creds)"),
-        client_paths=client_paths((each for each in every if isinstance(each, WalkedPaths)), scope),
-        extensions=_best([each.extensions for each in every if isinstance(each, ExtensionAnswers)])
-        or scope.why(Reason.NOT_GIVEN, "extensions in the inventory, with credentials of their account"),
-        backups=_best([each.backups for each in every if isinstance(each, BackupDirectory)]) or NO_BACKUPS,
-        credentials=_credentials(claims),
-        foreign_servers=foreign_servers(joined, foreign),
-        unseen=(*unreachable_addresses(members, answers), *doubles, *unread_logs(given)),
-        access=_access((each for each in every if isinstance(each, UsedAccess)), nodes),
+        _with_cluster_wide_evidence(build_cluster(nodes, observed_at), observed, scope),
+        foreign_servers=foreign_servers(merged_nodes, foreign),
+        unseen=(*unreachable_addresses(members, answers), *duplicate_messages, *unread_logs(given_logs)),
         listings=listings,
-        refused_logins=tuple(sorted({each for each in every if isinstance(each, RefusedLogin)}, key=repr)),
     )
 
 
-def _listings(found: Iterable[StreamListing]) -> tuple[StreamListing, ...]:
-    """Return one listing for each account, one that succeeded if there are several."""
-    ordered = sorted(found, key=lambda each: (each.account, isinstance(each.streams, Missing), _content(each)))
-    return tuple(next(same) for _, same in groupby(ordered, lambda each: each.account))
+def _of_type(observations: list[Observation], kind: type[T]) -> list[T]:
+    return [observation for observation in observations if isinstance(observation, kind)]
 
 
-def _access(used: Iterable[UsedAccess], nodes: Iterable[Node]) -> tuple[UsedAccess, ...]:
-    """Return the means that were used, the best first."""
-    assigned = (
-        node.streams.value for node in nodes if isinstance(node.streams, Seen) and isinstance(node.jetstream, Missing)
+def _without_foreign_hosts(files: list[NodeFiles], foreign: Mapping[str, ServerAnswers]) -> list[NodeFiles]:
+    """Drop the files of hosts that were only presumed to be nodes, and that run a server of another cluster."""
+    foreign_names = {answered.server_name for answered in foreign.values()}
+    return [node for node in files if not (node.is_presumed and (node.server_name or "") in foreign_names)]
+
+
+class _ServerEvidence(NamedTuple):
+    """What the network shows about the servers, as far as it is needed to identify the nodes."""
+
+    answers: list[ServerAnswers]
+    unreachable: frozenset[str]
+    """the names of servers that did not answer through the routes of their peers"""
+    foreign: Mapping[str, ServerAnswers]
+    """the servers of other clusters, by ID"""
+    route_greetings: Mapping[str, Evidence[RouteGreeting]]
+    port_probes: list[PortProbe]
+
+
+class _Membership(NamedTuple):
+    """The nodes of a cluster, their route addresses, and a message for each directory that would count twice."""
+
+    members: list[NodeDraft]
+    routes: RouteMap
+    duplicate_messages: tuple[str, ...]
+
+
+def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: Scope) -> _Membership:
+    """Return the nodes of the cluster, including the hosts whose nats.config could not be read.
+
+    Such a host belongs to the node that other evidence shows at its address. If there is none, it is a further node,
+    unless it was only presumed to be one and nothing ties it to this cluster.
+    """
+    unread_hosts = [node for node in files if is_unread_host(node)]
+    read_nodes = [node for node in files if not is_unread_host(node)]
+    members, routes, duplicate_messages = _match_files_and_servers(read_nodes, evidence, scope)
+    members, unmatched_hosts = with_unread_hosts(members, routes, unread_hosts)
+    # a route may name a host that is not a node's, but its store then has other peers
+    _, cluster_peers = stored_peers(node for node in files if not node.is_presumed)
+    further_nodes = []
+    for host in unmatched_hosts:
+        _, peers_of_host = stored_peers((host,))
+        if not host.is_presumed or cluster_peers & peers_of_host:
+            further_nodes.append(host)
+    if further_nodes:
+        # more nodes can change all matches, so begin again
+        members, routes, duplicate_messages = _match_files_and_servers([*read_nodes, *further_nodes], evidence, scope)
+        matched_hosts = (host for host in unread_hosts if host not in unmatched_hosts)
+        members, _ = with_unread_hosts(members, routes, matched_hosts)
+    return _Membership(members, routes, duplicate_messages)
+
+
+def _match_files_and_servers(files: list[NodeFiles], evidence: _ServerEvidence, scope: Scope) -> _Membership:
+    """Pair directories with servers, find the node at each route address, and add the nodes that only routes name."""
+    members = find_members(files, evidence.answers, evidence.unreachable, scope, frozenset(evidence.foreign))
+    members, duplicate_messages = without_duplicates(members)
+    members = [replace(member, node=with_reported_settings(member.node)) for member in members]
+    members = with_probes(members, evidence.port_probes)
+    routes = map_routes(members, evidence.route_greetings)
+    routes = without_foreign_addresses(routes, members, evidence.route_greetings, evidence.foreign)
+    return _Membership(with_expected(members, routes, evidence.answers, scope), routes, duplicate_messages)
+
+
+def _with_cluster_wide_evidence(cluster: Cluster, observed: list[Observation], scope: Scope) -> Cluster:
+    """Add the observations that belong to no single node. For each kind that is absent, record why."""
+    balancers = list(dict.fromkeys(file.balancer for file in _of_type(observed, LoadBalancerFile)))
+    distinct_claims = {credentials.claims for credentials in _of_type(observed, GivenCredentials)}
+    claims = sorted(distinct_claims, key=lambda located: (located.where, located.value.digest))
+    cluster_info = _best_evidence([answer.info for answer in _of_type(observed, ServiceAnswer)])
+    extensions = _best_evidence([answer.extensions for answer in _of_type(observed, ExtensionAnswers)])
+    backups = _best_evidence([directory.backups for directory in _of_type(observed, BackupDirectory)])
+    no_cluster_info = scope.why(Reason.NOT_GIVEN, "credentials of an account with access to it (a second --creds)")
+    no_extensions = scope.why(Reason.NOT_GIVEN, "extensions in the inventory, with credentials of their account")
+    return replace(
+        cluster,
+        load_balancers=_load_balancers(balancers, cluster.nodes),
+        cluster_info=cluster_info or no_cluster_info,
+        client_paths=client_paths(_of_type(observed, WalkedPaths), scope),
+        extensions=extensions or no_extensions,
+        backups=backups or NO_BACKUPS,
+        credentials=_credentials(claims),
+        access=_used_access(_of_type(observed, UsedAccess), cluster.nodes),
+        refused_logins=tuple(sorted(set(_of_type(observed, RefusedLogin)), key=repr)),
     )
-    log = [UsedAccess(Means.META_LOG)] if any(each.is_assigned for streams in assigned for each in streams) else []
-    return tuple(sorted({*used, *log}, key=lambda each: (list(Means).index(each.means), each.source, repr(each))))
 
 
-def _in_one_order(answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
-    """Sort answers by who gave them. Their content, which may be long, decides only between answers of one server."""
+def _one_listing_per_account(listings: Iterable[StreamListing]) -> tuple[StreamListing, ...]:
+    """Return one listing of streams for each account. Of several, one that succeeded is preferred."""
 
-    def server(each: ServerAnswers) -> tuple[bool, bool, str, str, str, str]:
-        # of two servers with one name, the one at the address that nats.config names is the node's
+    def preference(listing: StreamListing) -> tuple[str, bool, tuple[bytes, str]]:
+        return listing.account, isinstance(listing.streams, Missing), _content_sort_key(listing)
+
+    by_account: dict[str, StreamListing] = {}
+    for listing in sorted(listings, key=preference):
+        by_account.setdefault(listing.account, listing)
+    return tuple(by_account.values())
+
+
+def _used_access(used: Iterable[UsedAccess], nodes: Iterable[Node]) -> tuple[UsedAccess, ...]:
+    """Return the distinct means of access that were used, the best first.
+
+    The log of the meta group counts as one if it has supplied the streams of a node whose server did not report them.
+    """
+    accesses = set(used)
+    for node in nodes:
+        if isinstance(node.jetstream, Missing) and any(stream.is_assigned for stream in items_of(node.streams)):
+            accesses.add(UsedAccess(Means.META_LOG))
+            break
+    return tuple(sorted(accesses, key=lambda access: (list(Means).index(access.means), access.source, repr(access))))
+
+
+def _in_stable_order(answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
+    """Sort answers, so that the result does not depend on the order in which they arrived.
+
+    They are sorted by their server. Their content can be long, so it decides only between answers of one server.
+    """
+
+    def server_key(answered: ServerAnswers) -> tuple[bool, bool, str, str, str, str]:
+        # of two servers with one name, the one at the address that nats.config names is the node's, and comes first
         return (
-            each.directory is None,
-            each.is_found,
-            each.address,
-            each.server_name or "",
-            each.server_id or "",
-            each.routed_as,
+            answered.directory is None,
+            answered.is_found,
+            answered.address,
+            answered.server_name or "",
+            answered.server_id or "",
+            answered.routed_as,
         )
 
     ordered: list[ServerAnswers] = []
-    for _, group in groupby(sorted(answers, key=server), server):
-        same = list(group)
-        ordered += same if len(same) == 1 else sorted(same, key=_content)
+    for _, group in groupby(sorted(answers, key=server_key), server_key):
+        of_one_server = list(group)
+        ordered += of_one_server if len(of_one_server) == 1 else sorted(of_one_server, key=_content_sort_key)
     return ordered
 
 
-def _content(value: object) -> tuple[bytes, str]:
+def _content_sort_key(value: object) -> tuple[bytes, str]:
     """Return a key that is the same for equal values, in every run."""
     try:
         return msgspec.json.encode(value, order="deterministic"), ""
@@ -183,29 +277,32 @@ def _content(value: object) -> tuple[bytes, str]:
 
 
 def _failure_last(probe: RouteProbe) -> tuple[bool, str]:
-    """Order what several bundles say of one address: who is there is told by one that got an answer.
+    """Return a sort key that puts failed probes last. Several bundles can have probed the same address.
 
-    That it cannot be reached from one place is worth a finding, though it can from another.
+    A probe that got an answer shows which node is there. One that failed is worth a finding all the same.
     """
     return isinstance(probe.answer, Missing), repr(probe)
 
 
-def _best(found: list[Evidence[T]]) -> Evidence[T] | None:
-    """Choose of what several bundles say of the whole cluster what was seen, in one order."""
-    if len(found) < 2:  # noqa: PLR2004 - nothing to choose from, and an answer may be long to compare
-        return found[0] if found else None
-    return min(found, key=lambda each: (isinstance(each, Missing), _content(each)))
+def _best_evidence(candidates: list[Evidence[T]]) -> Evidence[T] | None:
+    """Choose one of the values that several bundles have for the whole cluster, or ``None`` if there are none.
+
+    A value that was seen is preferred, and the choice does not depend on the order of the bundles.
+    """
+    if len(candidates) < 2:  # noqa: PLR2004 - nothing to choose from, and an answer may be long to compare
+        return candidates[0] if candidates else None
+    return min(candidates, key=lambda evidence: (isinstance(evidence, Missing), _content_sort_key(evidence)))
 
 
 def _credentials(claims: list[Located[Token]]) -> Evidence[tuple[Located[Token], ...]]:
     if not claims:
         # nothing that was not given can expire
         return replace(Missing.of(Reason.NOT_GIVEN, detail="credentials file (--creds)"), state=State.ABSENT)
-    return Seen(tuple(claims), ", ".join(each.where for each in claims))
+    return Seen(tuple(claims), ", ".join(located.where for located in claims))
 
 
 def _load_balancers(balancers: list[LoadBalancer], nodes: Iterable[Node]) -> Evidence[tuple[LoadBalancer, ...]]:
     if not balancers:
         return Missing.of(Reason.NOT_GIVEN, detail="load balancer configuration (--load-balancer)")
     placed = match_servers_to_nodes(balancers, nodes)
-    return Seen(placed, ", ".join(each.path for each in placed))
+    return Seen(placed, ", ".join(balancer.path for balancer in placed))

@@ -1,18 +1,19 @@
-"""Mapping of route addresses to nodes.
+"""Maps route addresses to nodes.
 
-Believed, in this order: the server name that answers at the address; the address that a node advertises;
-the node whose host is written there; the one node that listens on that port; the one node left over that
-does not itself list the address, as each node lists all the others. What is left then may be a further
-name of a node: see ``aliases``. The node that answers at a load balancer proves nothing.
+The evidence counts in this order: the server name that answers at the address; the address that a node advertises;
+the node whose host is written there; the only node that listens on that port; the only node left that does not list
+the address itself, because each node lists all the others. An address that is still left may be a further name of a
+node: see ``aliases``. The node that answers at a load balancer proves nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import chain
 
 from msgspec import Struct
 
-from symphony_doctor.assemble.aliases import Listener, alias_candidates, self_route_candidates
+from symphony_doctor.assemble.aliases import Listener, Probes, RoutesByNode, alias_candidates, self_route_candidates
 from symphony_doctor.assemble.node_draft import NodeDraft
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.cluster import Node
@@ -32,10 +33,11 @@ class Listed(Struct, frozen=True):
 
 
 class RouteMap(Struct, frozen=True):
-    """``listed`` by node name, ``targets`` from address to node name, ``shared`` to the names it may be of.
+    """The route addresses of a cluster, and the nodes at them.
 
-    ``expected`` are addresses at which there must be a node that is not among the members, with its
-    server name where it answered.
+    ``listed`` has the configured routes by node name. ``targets`` has the node at each resolved address, and
+    ``shared`` the possible nodes at an ambiguous one. ``expected`` are the addresses at which there must be a
+    further node, each with the server name that answered there, or ``None``.
     """
 
     listed: Mapping[str, tuple[Listed, ...]]
@@ -45,9 +47,10 @@ class RouteMap(Struct, frozen=True):
 
     def name_at(self, address: str) -> str:
         """Return what to call an unknown node at an address: its host, unless other nodes are on that host."""
-        host = split(address)[0]
-        others = (each.address for routes in self.listed.values() for each in routes if each.address != address)
-        return address if host in LOOPBACK_HOSTS or any(split(each)[0] == host for each in others) else host
+        host, _ = split(address)
+        all_routes = chain.from_iterable(self.listed.values())
+        other_hosts = (_host_of(route.address) for route in all_routes if route.address != address)
+        return address if host in LOOPBACK_HOSTS or host in other_hosts else host
 
     def leads_to(self, name: str) -> bool:
         """Tell whether any address is that of the node, or may be."""
@@ -55,103 +58,154 @@ class RouteMap(Struct, frozen=True):
 
 
 def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[RouteGreeting]]) -> RouteMap:
-    """Find the node at each address that any node is configured to connect to."""
-    everyone = list(members)
-    listed = {member.node.name: found for member in everyone if (found := _listed(member)) is not None}
-    own = {node: frozenset(each.address for each in routes) for node, routes in listed.items()}
-    greeting = {probe.value.server_name for probe in probes.values() if isinstance(probe, Seen)}
-    listeners = [heard for member in everyone if (heard := _listener(member, greeting)) is not None]
-    addresses = list(dict.fromkeys(each.address for routes in listed.values() for each in routes))
-    targets: dict[str, str] = {}
-    answering = {address: _answering(address, everyone, probes) for address in addresses}
-    balancers = {each for each in addresses if _is_balancer(each, answering[each], own, listeners, probes)}
+    """Find the node at each address that any node is configured to connect to. ``probes`` are the greetings there.
+
+    An address that cannot be resolved may be an alias of a known node, or the address of a further node.
+    """
+    all_members = list(members)
+    answering_names = {probe.value.server_name for probe in probes.values() if isinstance(probe, Seen)}
+    listed: dict[str, tuple[Listed, ...]] = {}
+    routes_by_node: dict[str, frozenset[str]] = {}
+    listeners = []
+    for member in all_members:
+        if (routes := _listed_routes(member)) is not None:
+            listed[member.node.name] = routes
+            routes_by_node[member.node.name] = frozenset(route.address for route in routes)
+        if (listener := _route_listener(member, answering_names)) is not None:
+            listeners.append(listener)
+    addresses = list(dict.fromkeys(route.address for route in chain.from_iterable(listed.values())))
+
+    targets, balancers = _resolve_directly(addresses, all_members, routes_by_node, listeners, probes)
+    _resolve_by_elimination(addresses, targets, routes_by_node, listeners)
+    aliases = alias_candidates(addresses, targets, routes_by_node, listeners, probes)
+    possible_nodes = [address for address in addresses if address not in aliases and address not in balancers]
+    expected = tuple(
+        _addresses_of_further_nodes(possible_nodes, targets, routes_by_node, probes, _absent_peers(all_members))
+    )
+    explained = {*targets, *aliases, *(address for address, _ in expected)}
+    unexplained = [address for address in addresses if address not in explained]
+    aliases |= self_route_candidates(unexplained, targets, routes_by_node, listeners, probes)
+    return RouteMap(listed, targets, expected, aliases)
+
+
+def _resolve_directly(
+    addresses: list[str],
+    members: list[NodeDraft],
+    routes_by_node: RoutesByNode,
+    listeners: list[Listener],
+    probes: Probes,
+) -> tuple[dict[str, str], set[str]]:
+    """Return the node at each address that a greeting or a configuration identifies, and the load balancers' addresses.
+
+    The server that answers at a load balancer is there by chance, so it does not identify the address.
+    """
+    targets = {}
+    balancers = set()
     for address in addresses:
-        target = None if address in balancers else answering[address]
-        target = target or _configured(address, addresses, own, listeners) or _without_port(address, everyone)
+        target = _answering_node(address, members, probes)
+        if _is_balancer(address, target, routes_by_node, listeners, probes):
+            balancers.add(address)
+            target = None
+        target = (
+            target
+            or _node_by_configuration(address, addresses, routes_by_node, listeners)
+            or _node_without_route_port(address, members)
+        )
         if target is not None:
             targets[address] = target
-    _eliminate(addresses, targets, own, listeners)
-    shared = alias_candidates(addresses, targets, own, listeners, probes)
-    single = [each for each in addresses if each not in {*shared, *balancers}]
-    expected = tuple(_expected(single, targets, own, probes, _absent_peers(everyone)))
-    placed = {*targets, *shared, *dict(expected)}
-    shared |= self_route_candidates([each for each in addresses if each not in placed], targets, own, listeners, probes)
-    return RouteMap(listed, targets, expected, shared)
+    return targets, balancers
 
 
-def _listed(member: NodeDraft) -> tuple[Listed, ...] | None:
+def _listed_routes(member: NodeDraft) -> tuple[Listed, ...] | None:
+    """Return the configured routes of a node from its nats.config, or else from VARZ; ``None`` if they are unknown."""
     config = member.node.nats_config
     server = member.node.server
     if isinstance(config, Seen) and config.value.lacking("cluster.routes") is None:
-        cluster = config.value.cluster
-        return tuple(Listed(route.address, route.where) for route in cluster.routes) if cluster else ()
+        block = config.value.cluster
+        return tuple(Listed(route.address, route.where) for route in block.routes) if block else ()
     if isinstance(server, Seen):
-        found = (route_address(url) for url in server.value.cluster_routes)
-        return tuple(Listed(format_address(*each), "VARZ") for each in found if each is not None)
+        addresses = (route_address(url) for url in server.value.cluster_routes)
+        return tuple(Listed(format_address(*address), "VARZ") for address in addresses if address is not None)
     return None
 
 
-def _listener(member: NodeDraft, greeting: set[str]) -> Listener | None:
+def _route_listener(member: NodeDraft, answering_names: set[str]) -> Listener | None:
+    """Return where a node listens for routes, from its nats.config or else from VARZ; ``None`` if neither has a port.
+
+    ``answering_names`` are the server names that have greeted the doctor at any route address.
+    """
     config = member.node.nats_config
     server = member.node.server
     names = frozenset(name.lower() for name in (member.node.name, member.server_name) if name is not None)
-    answers = isinstance(server, Seen) or isinstance(member.node.greeting, Seen) or member.server_name in greeting
+    has_answered = (
+        isinstance(server, Seen) or isinstance(member.node.greeting, Seen) or member.server_name in answering_names
+    )
     if isinstance(config, Seen) and config.value.cluster and config.value.cluster.listen:
         block = config.value.cluster
         listen = config.value.cluster.listen
         advertise = block.advertise.value if block.advertise else None
-        return Listener(member.node.name, names, listen.host, listen.port, advertise, answers)
+        return Listener(member.node.name, names, listen.host, listen.port, advertise, has_answered)
     if isinstance(server, Seen) and server.value.cluster_port:
         host = server.value.cluster_host
-        specific = None if host in ALL_INTERFACES else host
-        return Listener(member.node.name, names, specific, server.value.cluster_port, None, answers)
+        specific_host = None if host in ALL_INTERFACES else host
+        return Listener(member.node.name, names, specific_host, server.value.cluster_port, None, has_answered)
     return None
 
 
-def _answering(address: str, members: Iterable[NodeDraft], probes: Mapping[str, Evidence[RouteGreeting]]) -> str | None:
+def _answering_node(
+    address: str, members: Iterable[NodeDraft], probes: Mapping[str, Evidence[RouteGreeting]]
+) -> str | None:
+    """Return the name of the node whose server has greeted at an address, or ``None`` unless exactly one matches."""
     probe = probes.get(address)
     if not isinstance(probe, Seen) or not probe.value.server_name:
         return None
     by_id = [member for member in members if member.server_id == probe.value.server_id]
     by_name = [member for member in members if member.server_name == probe.value.server_name]
-    found = by_id or by_name
-    return found[0].node.name if len(found) == 1 else None
+    candidates = by_id or by_name
+    return candidates[0].node.name if len(candidates) == 1 else None
 
 
 def _is_balancer(
-    address: str,
-    answering: str | None,
-    own: Mapping[str, frozenset[str]],
-    listeners: list[Listener],
-    probes: Mapping[str, Evidence[RouteGreeting]],
+    address: str, answering_node: str | None, routes_by_node: RoutesByNode, listeners: list[Listener], probes: Probes
 ) -> bool:
-    """Tell whether the only route of all nodes leads to the answering node by chance: it is not that node's address."""
-    listener = next((each for each in listeners if each.node == answering), None)
-    if listener is None or len(own) == 1 or any(listed != {address} for listed in own.values()):
+    """Tell whether an address is that of a load balancer, which has led the doctor to ``answering_node`` by chance.
+
+    It is if it is the only route of all nodes, and its port or its host is not that of the server that answered.
+    """
+    listener = next((listener for listener in listeners if listener.node == answering_node), None)
+    is_only_route_of_all = len(routes_by_node) != 1 and all(routes == {address} for routes in routes_by_node.values())
+    if listener is None or not is_only_route_of_all:
         return False
     host, port = split(address)
-    hosts = {url.rpartition(":")[0].strip("[]") for url in probes[address].get().connect_urls}
-    return port != listener.port or host not in hosts
+    hosts_of_server = {url.rpartition(":")[0].strip("[]") for url in probes[address].get().connect_urls}
+    return port != listener.port or host not in hosts_of_server
 
 
-def _configured(
-    address: str, addresses: list[str], own: Mapping[str, frozenset[str]], listeners: list[Listener]
+def _node_by_configuration(
+    address: str, addresses: list[str], routes_by_node: RoutesByNode, listeners: list[Listener]
 ) -> str | None:
+    """Return the node that advertises an address, or listens on its host and port, or is the only one with its port.
+
+    Return ``None`` if there is none, or several. ``addresses`` are all route addresses of the cluster.
+    """
     for listener in listeners:
         if listener.advertise == address:
             return listener.node
     host, port = split(address)
     on_port = [listener for listener in listeners if listener.port == port]
-    by_host = [listener for listener in on_port if listener.host == host or listener.is_named(host)]
-    if len(by_host) == 1:
-        return by_host[0].node
+    on_host_and_port = [listener for listener in on_port if listener.host == host or listener.is_named(host)]
+    if len(on_host_and_port) == 1:
+        return on_host_and_port[0].node
     if len(on_port) != 1:
         return None
-    # nodes on hosts of their own may all use one port: an address that the node lists itself is of another one
-    only = on_port[0].node
-    listers = {node for node, listed in own.items() if address in listed}
-    alone = sum(split(other)[1] == port for other in addresses) == 1
-    return only if host in LOOPBACK_HOSTS or only not in listers or (alone and listers != {only}) else None
+    candidate = on_port[0].node
+    listing_nodes = {node for node, routes in routes_by_node.items() if address in routes}
+    if host in LOOPBACK_HOSTS or candidate not in listing_nodes:
+        return candidate
+    # Nodes on separate hosts may all use one port, so an address that the candidate lists is usually another node's.
+    # It is its own only if other nodes list it too, and no other address has this port.
+    is_only_address_with_port = sum(_port_of(other) == port for other in addresses) == 1
+    return candidate if is_only_address_with_port and listing_nodes != {candidate} else None
 
 
 def lacks_route_port(node: Node) -> bool:
@@ -160,16 +214,17 @@ def lacks_route_port(node: Node) -> bool:
     return isinstance(config, Seen) and (config.value.cluster is None or config.value.cluster.listen is None)
 
 
-def _without_port(address: str, members: list[NodeDraft]) -> str | None:
-    """Return the node on the host of an address, if its nats.config has no route port to recognise it by."""
-    host = split(address)[0].lower()
+def _node_without_route_port(address: str, members: list[NodeDraft]) -> str | None:
+    """Return the node on the host of an address, if its nats.config has no usable route port to recognise it by."""
+    host = _host_of(address).lower()
+    short_host, _, _ = host.partition(".")
     for member in members:
-        is_at_host = member.host.lower() in {host, host.partition(".")[0]}
+        is_at_host = member.host.lower() in {host, short_host}
         if is_at_host and (lacks_route_port(member.node) or _has_mistyped_port(member.node, address)):
             return member.node.name
         # a container, or one of several nodes of a host, has only its name
-        is_named = member.directory and not member.host and member.node.name.lower() == host.partition(".")[0]
-        if is_named and not _has_own_route_port(member.node, members):
+        is_named_like_host = member.directory and not member.host and member.node.name.lower() == short_host
+        if is_named_like_host and not _has_own_route_port(member.node, members):
             return member.node.name
     return None
 
@@ -188,62 +243,70 @@ def _has_own_route_port(node: Node, members: list[NodeDraft]) -> bool:
 def _has_mistyped_port(node: Node, address: str) -> bool:
     """Tell whether a node's route port is below 1024, unlike that of an address on its host."""
     block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
-    return block is not None and block.listen is not None and block.listen.port < FIRST_FREE_PORT <= split(address)[1]
+    return block is not None and block.listen is not None and block.listen.port < FIRST_FREE_PORT <= _port_of(address)
 
 
-def _eliminate(
-    addresses: list[str], targets: dict[str, str], own: Mapping[str, frozenset[str]], listeners: list[Listener]
+def _resolve_by_elimination(
+    addresses: list[str], targets: dict[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
 ) -> None:
-    """Each node lists all but itself: where one candidate is left for an address, it is that one."""
-    changed = True
-    while changed:
-        changed = False
+    """Add to ``targets`` each address for which only one node is left, until no further address can be resolved.
+
+    A node is ruled out if it has another port, has an address already, or lists this address: each node lists all
+    nodes but itself.
+    """
+    has_progressed = True
+    while has_progressed:
+        has_progressed = False
         for address in addresses:
             if address in targets:
                 continue
-            port = split(address)[1]
-            candidates = [
+            port = _port_of(address)
+            unplaced_nodes = [
                 listener.node
                 for listener in listeners
-                if listener.port == port
-                and listener.node not in targets.values()
-                and address not in own.get(listener.node, ())
+                if listener.port == port and listener.node not in targets.values()
             ]
+            candidates = [node for node in unplaced_nodes if address not in routes_by_node.get(node, ())]
             if len(candidates) == 1:
                 targets[address] = candidates[0]
-                changed = True
+                has_progressed = True
 
 
-def _expected(
+def _addresses_of_further_nodes(
     addresses: list[str],
     targets: Mapping[str, str],
-    own: Mapping[str, frozenset[str]],
-    probes: Mapping[str, Evidence[RouteGreeting]],
+    routes_by_node: RoutesByNode,
+    probes: Probes,
     absent_peers: frozenset[str],
 ) -> Iterable[tuple[str, str | None]]:
-    lists = [listed for listed in own.values() if listed]
-    placed_peers: set[str] = set()
-    # by absent peer, the addresses on a host of its name that just half of the nodes list
-    disputed: dict[str, list[str]] = {}
-    for address in addresses:
-        if address in targets:
-            continue
+    """Yield the unresolved addresses at which there must be a node, each with the server name that answered, if any.
+
+    An address counts if a route port answers there, or if more than half of the nodes list it. Half of them are enough
+    if its host is named like one of the ``absent_peers``, which are IDs: one lost route must not make a peer that is
+    down look removed.
+    """
+    route_lists = [routes for routes in routes_by_node.values() if routes]
+    peers_with_address: set[str] = set()
+    listed_by_half: dict[str, list[str]] = {}  # by absent peer
+    unresolved_addresses = (address for address in addresses if address not in targets)
+    for address in unresolved_addresses:
         probe = probes.get(address)
         if isinstance(probe, Seen):
-            # a route port with TLS tells no name: some node is there all the same
+            # a route port with TLS sends no name, but some node is there all the same
             yield address, probe.value.server_name or None
             continue
-        host = split(address)[0]
-        listers = sum(address in each for each in lists)
-        peers = absent_peers.intersection(map(peer_id, (host, host.partition(".")[0])))
-        if 2 * listers > len(lists):
-            placed_peers.update(peers)
+        host = _host_of(address)
+        short_host, _, _ = host.partition(".")
+        peers_named_like_host = absent_peers & {peer_id(host), peer_id(short_host)}
+        listing_count = sum(address in routes for routes in route_lists)
+        if 2 * listing_count > len(route_lists):
+            peers_with_address.update(peers_named_like_host)
             yield address, None
-        elif peers and 2 * listers == len(lists):
-            disputed.setdefault(min(peers), []).append(address)
-    # one lost route must not make a peer that is down look removed, and a misspelt one must not make it two nodes
-    for peer, spellings in disputed.items():
-        if peer not in placed_peers:
+        elif peers_named_like_host and 2 * listing_count == len(route_lists):
+            listed_by_half.setdefault(min(peers_named_like_host), []).append(address)
+    for peer, spellings in listed_by_half.items():
+        if peer not in peers_with_address:
+            # a misspelt route must not make one peer two nodes, so only the most plausible spelling counts
             yield max(spellings, key=lambda address: _likeness(address, targets)), None
 
 
@@ -268,3 +331,13 @@ def split(address: str) -> tuple[str, int]:
     """Return host and port of ``host:port``."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
+
+
+def _host_of(address: str) -> str:
+    host, _ = split(address)
+    return host
+
+
+def _port_of(address: str) -> int:
+    _, port = split(address)
+    return port

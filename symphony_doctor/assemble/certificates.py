@@ -1,9 +1,9 @@
-"""TLS state of a node's ports, merged from probes, server reports and files.
+"""The TLS state of a node's ports, merged from probes, server reports and files.
 
-Believed, for each port: the certificates that the port itself showed and those of the files that nats.config
-names, side by side, since a file may be newer than what the server has loaded; where neither could be had,
-the end of the certificate by the server's own word (VARZ); else why not. A port that is known to have no
-TLS, or not to exist, is left out.
+For each port, the certificates that it presented and those in the files that nats.config names are both kept,
+because a file may be newer than what the server has loaded. Without either, the expiry that the server reports
+(VARZ) is used, or else the reason why it is unknown. A port that is known to have no TLS, or not to exist, is left
+out.
 """
 
 from __future__ import annotations
@@ -21,10 +21,7 @@ from symphony_doctor.model.server import RouteGreeting
 
 
 def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Evidence[bool]:
-    """Tell whether a node's routes are encrypted: by VARZ, else by its route port, else by nats.config.
-
-    Symphony encrypts routes where the client port has TLS, whatever the cluster block says.
-    """
+    """Return whether a node's routes are encrypted: by VARZ, else by its route port, else by nats.config."""
     if isinstance(node.server, Seen):
         listener = node.server.value.listener(Port.ROUTE)
         return Seen(listener.tls, "VARZ") if listener else Missing.of(Reason.NOT_CLUSTERED, "VARZ")
@@ -32,59 +29,87 @@ def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Ev
         if isinstance(probe, Seen):
             return Seen(probe.value.tls, probe.where)
     config = node.nats_config
-    if isinstance(config, Seen):
-        block = config.value.cluster
-        if block is None:
-            lacking = config.value.lacking("cluster")
-            return lacking or Missing.of(Reason.LACKS, config.where, "cluster block", "nats.config")
-        if block.has_tls or config.value.has_client_tls:
-            return Seen(value=True, where=block.where)
-        return config.value.lacking("cluster.tls", "tls") or Seen(value=False, where=block.where)
-    tried = node.server.state is not State.NOT_ASKED and config.state is State.NOT_ASKED
-    return node.server if tried else as_unknown(config)
+    if isinstance(config, Missing):
+        was_only_server_asked = node.server.state is not State.NOT_ASKED and config.state is State.NOT_ASKED
+        return node.server if was_only_server_asked else as_unknown(config)
+    block = config.value.cluster
+    if block is None:
+        return config.value.lacking("cluster") or Missing.of(Reason.LACKS, config.where, "cluster block", "nats.config")
+    # Symphony encrypts routes if the client port has TLS, whatever the cluster block says
+    if block.has_tls or config.value.has_client_tls:
+        return Seen(value=True, where=block.where)
+    return config.value.lacking("cluster.tls", "tls") or Seen(value=False, where=block.where)
 
 
 def certificates(
     node: Node, tls_of_routes: Evidence[bool], shown: Iterable[tuple[str, Evidence[Certificate]]]
 ) -> Evidence[tuple[PortCertificate, ...]]:
-    """Return the certificates of all ports of a node; ``shown`` are those at its route addresses."""
-    entries = [*items_of(node.certificates), *(PortCertificate(Port.ROUTE, where, found) for where, found in shown)]
+    """Return the certificates of all ports of a node, or the reason why nothing is known about its TLS.
+
+    ``shown`` pairs each route address of the node with the certificate that was presented there.
+    """
+    route_entries = (PortCertificate(Port.ROUTE, address, certificate) for address, certificate in shown)
+    entries = [*items_of(node.certificates), *route_entries]
     greeting = node.greeting
-    known = {
+    # None where it is unknown
+    has_tls_by_port = {
         Port.CLIENT: greeting.value.tls_required if isinstance(greeting, Seen) else _has_tls(node, Port.CLIENT),
         Port.ROUTE: tls_of_routes.value if isinstance(tls_of_routes, Seen) else _unless_absent(tls_of_routes),
         Port.WEBSOCKET: _has_tls(node, Port.WEBSOCKET),
         Port.UI: None,
     }
-    if not entries and all(tls is None for tls in known.values()):
-        return _nothing(node)
-    found: list[PortCertificate] = []
-    for port, tls in known.items():
-        found += _of_port(node, port, [each for each in entries if each.port is port], tls=tls)
-    return Seen(tuple(found), "")
+    if not entries and all(has_tls is None for has_tls in has_tls_by_port.values()):
+        return _why_nothing_is_known(node)
+    merged: list[PortCertificate] = []
+    for port, has_tls in has_tls_by_port.items():
+        entries_of_port = [entry for entry in entries if entry.port is port]
+        merged += _certificates_of_port(node, port, entries_of_port, has_tls=has_tls)
+    return Seen(tuple(merged), "")
 
 
-def _of_port(node: Node, port: Port, entries: list[PortCertificate], *, tls: bool | None) -> list[PortCertificate]:
-    seen: dict[object, PortCertificate] = {}
-    for each in sorted(entries, key=lambda each: (each.live, each.where)):
-        if isinstance(each.certificate, Seen):
-            certificate = each.certificate.value
-            key = certificate.digest, certificate.chain and certificate.chain.signers
-            same = seen.get(key)
-            seen[key] = each if same is None else replace(each, file=same.file if same.live else same.where)
-    if seen:
-        return sorted(seen.values(), key=lambda each: (not each.live, each.where))
+def _certificates_of_port(
+    node: Node, port: Port, entries: list[PortCertificate], *, has_tls: bool | None
+) -> list[PortCertificate]:
+    """Return the best evidence about the certificate of one port. ``entries`` are the attempts to read it.
+
+    That is the certificates that were read, or else the expiry in VARZ, or else one entry with the reason why it is
+    unknown. The list is empty if the port has no TLS, or does not exist.
+    """
+    if read_entries := _distinct_certificates(entries):
+        return read_entries
     listener = node.server.value.listener(port) if isinstance(node.server, Seen) else None
     if listener is not None and listener.not_after is not None:
         reported = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
         return [PortCertificate(port, "VARZ", Seen(reported, "VARZ"))]
-    missing = [(each, each.certificate) for each in entries if isinstance(each.certificate, Missing)]
-    if tls is False or any(why.is_absence for _, why in missing):
+    failures = [(entry, entry.certificate) for entry in entries if isinstance(entry.certificate, Missing)]
+    if has_tls is False or any(reason.is_absence for _, reason in failures):
         return []
-    tried = [each for each, why in missing if why.state is not State.NOT_ASKED]
-    if entries:
-        return (tried or entries)[:1]
-    return [PortCertificate(port, "", Missing.of(Reason.UNKNOWN, detail=f"the certificate of the {port} port"))]
+    if not entries:
+        return [PortCertificate(port, "", Missing.of(Reason.UNKNOWN, detail=f"the certificate of the {port} port"))]
+    # a read that failed says more than one that was not asked for
+    tried_entries = [entry for entry, reason in failures if reason.state is not State.NOT_ASKED]
+    return (tried_entries or entries)[:1]
+
+
+def _distinct_certificates(entries: list[PortCertificate]) -> list[PortCertificate]:
+    """Return one entry for each certificate that was read, and those that a port has presented first.
+
+    A certificate that is both presented and in a file gets the entry of the port, with the path of that file.
+    """
+    by_content: dict[object, PortCertificate] = {}
+    files_first = sorted(entries, key=lambda entry: (entry.live, entry.where))
+    for entry in files_first:
+        if not isinstance(entry.certificate, Seen):
+            continue
+        certificate = entry.certificate.value
+        content = certificate.digest, certificate.chain and certificate.chain.signers
+        earlier = by_content.get(content)
+        if earlier is None:
+            by_content[content] = entry
+        else:
+            file = earlier.file if earlier.live else earlier.where
+            by_content[content] = replace(entry, file=file)
+    return sorted(by_content.values(), key=lambda entry: (not entry.live, entry.where))
 
 
 def _has_tls(node: Node, port: Port) -> bool | None:
@@ -103,7 +128,7 @@ def _unless_absent(missing: Missing) -> bool | None:
     return False if missing.is_absence else None
 
 
-def _nothing(node: Node) -> Missing:
-    reasons = [each for each in (node.greeting, node.nats_config, node.server) if isinstance(each, Missing)]
-    tried = [each for each in reasons if each.state is not State.NOT_ASKED]
+def _why_nothing_is_known(node: Node) -> Missing:
+    reasons = [reason for reason in (node.greeting, node.nats_config, node.server) if isinstance(reason, Missing)]
+    tried = [reason for reason in reasons if reason.state is not State.NOT_ASKED]
     return as_unknown((tried or reasons)[0])

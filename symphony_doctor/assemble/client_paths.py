@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 
 from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.model.client_path import ClientPath
@@ -11,12 +12,15 @@ from symphony_doctor.sources.observation import WalkedPaths
 
 
 def client_paths(walked: Iterable[WalkedPaths], scope: Scope) -> Evidence[tuple[ClientPath, ...]]:
-    """Return each path once. Of several machines, one that could connect counts, and then one that saw a failure."""
-    every = [each.paths for each in walked]
-    if not any(isinstance(each, Seen) for each in every):
-        return min(every, key=repr, default=scope.why(Reason.NOT_REQUESTED))
-    paths = (path for each in every if isinstance(each, Seen) for path in each.value)
-    best: dict[tuple[str, ...], ClientPath] = {}
-    for path in sorted(paths, key=lambda each: (each.is_unreachable, each.failure is None, repr(each))):
-        best.setdefault((path.source, path.url, path.node), path)
-    return Seen(tuple(best[key] for key in sorted(best)), "connections from the doctor's machine")
+    """Return one result for each path that clients take, or the reason why no path was tested.
+
+    If several machines have tested a path, one that could connect counts, and of those one that saw a failure.
+    """
+    results = [observation.paths for observation in walked]
+    if not any(isinstance(result, Seen) for result in results):
+        return min(results, key=repr, default=scope.why(Reason.NOT_REQUESTED))
+    paths = chain.from_iterable(result.value for result in results if isinstance(result, Seen))
+    best_paths: dict[tuple[str, ...], ClientPath] = {}
+    for path in sorted(paths, key=lambda path: (path.is_unreachable, path.failure is None, repr(path))):
+        best_paths.setdefault((path.source, path.url, path.node), path)
+    return Seen(tuple(best_paths[key] for key in sorted(best_paths)), "connections from the doctor's machine")

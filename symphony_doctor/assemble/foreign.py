@@ -1,8 +1,8 @@
-"""Servers of another cluster: nodes may have routes to them, and they are no members.
+"""Servers of another cluster. Nodes may have routes to them, but they are not nodes.
 
-A server is foreign where it rejects a user that other servers accept, and the meta group is complete without it.
-Else it is a node with another identity, as is one whose directory or address was given, or that has a replica of a
-stream. Without any user, several servers beside a complete meta group are foreign: nodes would have joined it.
+A server is foreign if it rejects a user that other servers accept, and the meta group is complete without it.
+Otherwise it is a node with another identity, as is one whose directory or address was given, or that has a replica
+of a stream. Without any user, several servers beside a complete meta group are foreign: nodes would have joined it.
 """
 
 from __future__ import annotations
@@ -25,37 +25,58 @@ from symphony_doctor.sources.observation import NodeFiles, ServerAnswers
 def foreign_answers(
     files: Iterable[NodeFiles], answers: Iterable[ServerAnswers], listings: Iterable[StreamListing]
 ) -> dict[str, ServerAnswers]:
-    """Return what foreign servers answered, by their ids."""
-    every = tuple(answers)
-    nodes = tuple(files)
-    # a node without routes has joined no other cluster
-    presumed = {each.directory for each in nodes if each.is_presumed and not _has_no_routes(each)}
-    own = [each for each in nodes if not each.is_presumed]
-    named = {each.server_name for each in own} | _replica_holders(listings)
-    accepting = {each.server_id for each in every if isinstance(each.server, Seen) or isinstance(each.ping, Seen)}
-    given = {each.server_id for each in every if each.address and not each.is_found and each.directory not in presumed}
-    size, peers = _peers(own, every)
-    outside = {
-        each.server_id: each
-        for each in sorted(every, key=lambda each: each.refusal is not None)
-        if each.server_id is not None
-        and each.server_id not in accepting | given
-        and each.server_name not in named
-        and len(peers) >= size
-        and peer_id(each.server_name or "") not in peers
-    }
-    if not size and len(outside) >= len(accepting) and not any(isinstance(each.server, Seen) for each in every):
+    """Return the answers of the servers that belong to another cluster, by server ID.
+
+    Only a server outside the meta group that nothing else ties to this cluster can be foreign. It is if it rejects a
+    user whom other servers accept. If no server accepts a user, there must be several beside a complete meta group.
+    """
+    all_answers = tuple(answers)
+    all_files = tuple(files)
+    given_files = [node for node in all_files if not node.is_presumed]
+    group_size, peer_ids = _meta_group_peers(given_files, all_answers)
+    if len(peer_ids) < group_size:
+        return {}  # any server may be one of the unknown peers
+    accepting_ids = {answered.server_id for answered in all_answers if _accepts_user(answered)}
+    own_ids = accepting_ids | _ids_at_given_addresses(all_files, all_answers)
+    own_names = {node.server_name for node in given_files} | _servers_with_replicas(listings)
+    outsiders = {}
+    # refusals come last, so that they replace the other answers of the same server
+    for answered in sorted(all_answers, key=lambda answered: answered.refusal is not None):
+        is_own = answered.server_id in own_ids or answered.server_name in own_names
+        if answered.server_id is not None and not is_own and peer_id(answered.server_name or "") not in peer_ids:
+            outsiders[answered.server_id] = answered
+
+    has_system_access = any(isinstance(answered.server, Seen) for answered in all_answers)
+    if not group_size and not has_system_access and len(outsiders) >= len(accepting_ids):
         return {}  # the peers are unknown, and these servers may be most of them
-    if accepting:
-        return {key: each for key, each in outside.items() if each.refusal is not None}
-    is_complete = size > 1 and peers <= {peer_id(each.server_name or "") for each in every}
-    return outside if is_complete and len(outside) > 1 else {}
+    if accepting_ids:
+        return {server_id: answered for server_id, answered in outsiders.items() if answered.refusal is not None}
+    answering_peer_ids = {peer_id(answered.server_name or "") for answered in all_answers}
+    is_group_complete = group_size > 1 and peer_ids <= answering_peer_ids
+    return outsiders if is_group_complete and len(outsiders) > 1 else {}
 
 
-def _replica_holders(listings: Iterable[StreamListing]) -> set[str]:
+def _accepts_user(answered: ServerAnswers) -> bool:
+    return isinstance(answered.server, Seen) or isinstance(answered.ping, Seen)
+
+
+def _ids_at_given_addresses(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> set[str | None]:
+    """Return the IDs of the servers whose address the operator gave, directly or through a directory.
+
+    A directory that was only presumed counts too if its node has no routes, because it has joined no other cluster.
+    """
+    doubtful_directories = {node.directory for node in files if node.is_presumed and not _has_no_routes(node)}
+    at_given_address = (answered for answered in answers if answered.address and not answered.is_found)
+    return {answered.server_id for answered in at_given_address if answered.directory not in doubtful_directories}
+
+
+def _servers_with_replicas(listings: Iterable[StreamListing]) -> set[str]:
     """Return the names of the servers that the leaders of streams list as their replicas."""
-    streams = (stream for listing in listings for stream in items_of(listing.streams))
-    return {replica.name for stream in streams for replica in stream.replicas}
+    names: set[str] = set()
+    for listing in listings:
+        for stream in items_of(listing.streams):
+            names.update(replica.name for replica in stream.replicas)
+    return names
 
 
 def _has_no_routes(node: NodeFiles) -> bool:
@@ -63,19 +84,23 @@ def _has_no_routes(node: NodeFiles) -> bool:
     return isinstance(config, Seen) and config.value.cluster is None and config.value.lacking("cluster") is None
 
 
-def _peers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> tuple[int, frozenset[str]]:
+def _meta_group_peers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> tuple[int, frozenset[str]]:
     """Return the size of the meta group and the ids of its peers: as a server reports them, else as they are stored."""
-    groups = [(each.meta_group.value, each.server_name) for each in answers if isinstance(each.meta_group, Seen)]
-    if not groups:
-        return stored_peers(files)
-    peers = {peer.peer_id for group, _ in groups for peer in group.peers} | {peer_id(name or "") for _, name in groups}
-    return min(group.size for group, _ in groups), frozenset(peers)
+    sizes = []
+    peer_ids = set()
+    for answered in answers:
+        if isinstance(answered.meta_group, Seen):
+            group = answered.meta_group.value
+            sizes.append(group.size)
+            peer_ids.add(peer_id(answered.server_name or ""))
+            peer_ids.update(peer.peer_id for peer in group.peers)
+    return (min(sizes), frozenset(peer_ids)) if sizes else stored_peers(files)
 
 
 def stored_peers(nodes: Iterable[Node | NodeFiles]) -> tuple[int, frozenset[str]]:
     """Return the size of the meta group and the ids of its peers, by the newest state on a disk; 0 if none was read."""
     metas = (node.store.value.meta for node in nodes if isinstance(node.store, Seen))
-    newest = max((each.value for each in metas if isinstance(each, Seen)), key=lambda each: each.index, default=None)
+    newest = max((meta.value for meta in metas if isinstance(meta, Seen)), key=lambda meta: meta.index, default=None)
     return (newest.size, frozenset(newest.peers)) if newest is not None else (0, frozenset())
 
 
@@ -85,50 +110,63 @@ def without_foreign_addresses(
     probes: Mapping[str, Evidence[RouteGreeting]],
     foreign: Mapping[str, ServerAnswers],
 ) -> RouteMap:
-    """Expect no node at an address where a foreign server is."""
+    """Remove the addresses of ``foreign`` servers from those at which a further node is expected.
+
+    The greeting at an address decides. Without one, the address is taken for foreign if it is listed by a node that has
+    connected to a foreign server on its own.
+    """
     if not foreign:
         return routes
-    joined = {member.node.name for member in members if _joins(member.node, foreign)}
+    suspect_addresses: set[str] = set()
+    for member in members:
+        if _has_configured_foreign_route(member.node, foreign):
+            suspect_addresses.update(route.address for route in routes.listed.get(member.node.name, ()))
 
     def is_foreign(address: str) -> bool:
         probe = probes.get(address)
         if isinstance(probe, Seen) and probe.value.server_id:
             return probe.value.server_id in foreign
-        # a route port with TLS tells no name, and one that is not reached from here tells nothing
-        return any(address == each.address for name in joined for each in routes.listed.get(name, ()))
+        # a route port with TLS sends no name, and one that is unreachable from here sends nothing
+        return address in suspect_addresses
 
-    return replace(routes, expected=tuple(each for each in routes.expected if not is_foreign(each[0])))
+    expected = tuple((address, name) for address, name in routes.expected if not is_foreign(address))
+    return replace(routes, expected=expected)
 
 
 def foreign_servers(nodes: Iterable[Node], foreign: Mapping[str, ServerAnswers]) -> tuple[ForeignServer, ...]:
-    """Describe the foreign servers, each with the nodes that have a route to it."""
-    every = tuple(nodes)
-    return tuple(
-        ForeignServer(
+    """Describe the foreign servers, sorted by name: why each is foreign, and which nodes have a route to it."""
+    all_nodes = tuple(nodes)
+    servers = []
+    for server_id in sorted(foreign, key=lambda server_id: (foreign[server_id].server_name or "", server_id)):
+        answers = foreign[server_id]
+        server = ForeignServer(
             name=answers.server_name or server_id,
             client_address=answers.refusal.where if answers.refusal else answers.address,
             why=answers.refusal.why if answers.refusal else "it is not a peer of the meta group",
-            routed_by=tuple(node.name for node in every if _is_routed(node, server_id, answers)),
+            routed_by=tuple(node.name for node in all_nodes if _is_routed(node, server_id, answers)),
         )
-        for server_id, answers in sorted(foreign.items(), key=lambda item: (item[1].server_name or "", item[0]))
-    )
+        servers.append(server)
+    return tuple(servers)
 
 
 def without_foreign_routes(node: Node, foreign: Mapping[str, ServerAnswers]) -> Node:
-    """Leave the routes to foreign servers out of a node's, and mark those that it is configured with."""
+    """Remove a node's open routes to foreign servers, and mark the configured routes that lead to such servers."""
     if not foreign:
         return node
     if isinstance(node.configured_routes, Seen):
-        found = node.configured_routes.value
-        marked = [each for each in found if isinstance(each.probe, Seen) and each.probe.value.server_id in foreign]
-        if not marked and _joins(node, foreign):
-            unaimed = [route for route in found if not route.targets]
-            marked = unaimed if len(unaimed) == 1 else []
-        configured = tuple(replace(route, is_foreign=True) if route in marked else route for route in found)
-        node = replace(node, configured_routes=replace(node.configured_routes, value=configured))
+        routes = node.configured_routes.value
+        foreign_routes = [
+            route for route in routes if isinstance(route.probe, Seen) and route.probe.value.server_id in foreign
+        ]
+        if not foreign_routes and _has_configured_foreign_route(node, foreign):
+            # no probe shows which route it is, so it is the only one that leads to no node
+            routes_to_no_node = [route for route in routes if not route.targets]
+            foreign_routes = routes_to_no_node if len(routes_to_no_node) == 1 else []
+        marked_routes = tuple(replace(route, is_foreign=True) if route in foreign_routes else route for route in routes)
+        node = replace(node, configured_routes=replace(node.configured_routes, value=marked_routes))
     if isinstance(node.routes, Seen):
-        own = tuple(route for route in node.routes.value if route.remote_id not in foreign)
-        node = replace(node, routes=replace(node.routes, value=own))
+        routes_in_cluster = tuple(route for route in node.routes.value if route.remote_id not in foreign)
+        node = replace(node, routes=replace(node.routes, value=routes_in_cluster))
     return node
 
 
@@ -141,7 +179,7 @@ def _is_routed(node: Node, server_id: str, foreign: ServerAnswers) -> bool:
     return not set(node.greeting.value.connect_urls).isdisjoint(foreign.greeting.value.connect_urls)
 
 
-def _joins(node: Node, foreign: Mapping[str, ServerAnswers]) -> bool:
+def _has_configured_foreign_route(node: Node, foreign: Mapping[str, ServerAnswers]) -> bool:
     """Tell whether a node made a route to a foreign server because it is configured with it."""
     return isinstance(node.routes, Seen) and any(
         route.configured and route.remote_id in foreign for route in node.routes.value

@@ -22,48 +22,67 @@ def is_unread_host(files: NodeFiles) -> bool:
 
 
 def with_data_directories(files: list[NodeFiles]) -> list[NodeFiles]:
-    """Mark the directories that have data and no configuration. Where other nodes have both in one, it is lost."""
+    """Mark the directories that contain data but no configuration, so that their files do not count as lost.
 
-    def has_data(node: NodeFiles) -> bool:
-        own = PurePosixPath(split_location(node.directory)[1])
-        parts = (each.where for each in (node.account_files, node.stream_directories) if isinstance(each, Seen))
-        return any(PurePosixPath(each).is_relative_to(own) for each in parts)
+    The operator has then given only the data directory. But if another node keeps its configuration and its data in
+    one directory, nothing is marked: the configuration is really lost.
+    """
+    shares_directory_with_data = any(isinstance(node.nats_config, Seen) and _contains_data(node) for node in files)
+    if shares_directory_with_data:
+        return files
+    return [_marked_if_only_data(node) for node in files]
 
-    def marked(node: NodeFiles) -> NodeFiles:
-        is_absent = all(
-            isinstance(each, Missing) and each.is_absence for each in (node.nats_config, node.symphony_config)
-        )
-        why = Missing.of(Reason.ONLY_DATA, node.directory)
-        return replace(node, nats_config=why, symphony_config=why) if is_absent and has_data(node) else node
 
-    is_flat = any(isinstance(each.nats_config, Seen) and has_data(each) for each in files)
-    return files if is_flat else list(map(marked, files))
+def _contains_data(node: NodeFiles) -> bool:
+    """Tell whether the account JWTs or the streams of a node lie inside the directory that was given for it."""
+    _, directory = split_location(node.directory)
+    data_paths = (data.where for data in (node.account_files, node.stream_directories) if isinstance(data, Seen))
+    return any(PurePosixPath(path).is_relative_to(directory) for path in data_paths)
+
+
+def _marked_if_only_data(node: NodeFiles) -> NodeFiles:
+    configs = (node.nats_config, node.symphony_config)
+    lacks_both_files = all(isinstance(config, Missing) and config.is_absence for config in configs)
+    if not lacks_both_files or not _contains_data(node):
+        return node
+    only_data = Missing.of(Reason.ONLY_DATA, node.directory)
+    return replace(node, nats_config=only_data, symphony_config=only_data)
 
 
 def with_unread_hosts(
     members: list[NodeDraft], routes: RouteMap, unread: Iterable[NodeFiles]
 ) -> tuple[list[NodeDraft], list[NodeFiles]]:
-    """Give the files of each host to the node at that host. Also return those at which no node is known."""
-    found = list(members)
-    left = []
+    """Add what was read on each ``unread`` host to the one node that is at that host and has no directory yet.
+
+    Return all nodes, and the hosts at which there is no such node, or more than one.
+    """
+    completed = list(members)
+    unmatched_hosts = []
     for files in unread:
-        there = [at for at, each in enumerate(found) if each.directory is None and _is_at(each, files, routes)]
-        if len(there) == 1:
-            member = found[there[0]]
-            found[there[0]] = replace(member, node=with_files(member.node, files), directory=files.directory)
+        indexes = [
+            index
+            for index, member in enumerate(completed)
+            if member.directory is None and _is_at(member, files, routes)
+        ]
+        if len(indexes) == 1:
+            member = completed[indexes[0]]
+            completed[indexes[0]] = replace(member, node=with_files(member.node, files), directory=files.directory)
         else:
-            left.append(files)
-    return found, left
+            unmatched_hosts.append(files)
+    return completed, unmatched_hosts
 
 
 def _is_at(member: NodeDraft, files: NodeFiles, routes: RouteMap) -> bool:
+    """Tell whether a node is on the host of some files, by its name, its route addresses or its client address."""
     name = member.node.name
     addresses = [address for address, target in (*routes.targets.items(), *routes.expected) if target == name]
-    addresses += filter(None, (member.node.client_url,))
-    hosts = {each.lower() for each in (name, *(split(address)[0] for address in addresses))}
-    host = files.host.lower()
+    if member.node.client_url:
+        addresses.append(member.node.client_url)
+    hosts_of_node = {name.lower(), *(host.lower() for host, _ in map(split, addresses))}
+    ssh_host = files.host.lower()
     # SSH and the routes may name one host with and without its domain
-    return files.given_name == name or bool({host, _label(host)} & hosts) or host in map(_label, hosts)
+    is_same_host = bool({ssh_host, _label(ssh_host)} & hosts_of_node) or ssh_host in map(_label, hosts_of_node)
+    return files.given_name == name or is_same_host
 
 
 def _label(host: str) -> str:

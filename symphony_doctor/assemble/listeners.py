@@ -1,8 +1,8 @@
-"""Hosts and service ports of each node.
+"""The hosts and service ports of each node.
 
-Believed: the running server, else nats.config; for the port of the UI symphony.config, which no server tells.
-Hosts are those that a node listens on or advertises, those by which the others' routes lead to it, and
-the one by which its client port was asked.
+A port comes from the running server, else from nats.config. Only symphony.config has the port of the UI. The hosts
+are those that a node listens on or advertises, those in the other nodes' routes to it, and the one through which the
+doctor reached its client port.
 """
 
 from __future__ import annotations
@@ -17,43 +17,44 @@ from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT, Lis
 
 
 def listeners_of(node: Node, server_name: Evidence[str], routes: RouteMap) -> Evidence[Listeners]:
-    """Return where a node can be reached; missing only where nothing at all is known of it."""
-    seen = next(
-        (each for each in (node.nats_config, node.server, node.symphony_config) if isinstance(each, Seen)), None
+    """Return the hosts, names and ports at which a node can be reached, or ``Missing`` if no source has any."""
+    sources = (node.nats_config, node.server, node.symphony_config)
+    first_source = next((source for source in sources if isinstance(source, Seen)), None)
+    if first_source is None and node.client_url is None:
+        return _why_port_is_unknown(node)
+    names = {node.name, server_name.value} if isinstance(server_name, Seen) else {node.name}
+    listeners = Listeners(
+        hosts=tuple(sorted(_hosts(node, routes) - ALL_INTERFACES)),
+        labels=tuple(sorted(name.lower() for name in names)),
+        ui=_ui_port(node),
+        websocket=_websocket_port(node),
+        client=_client_port(node),
     )
-    if seen is None and node.client_url is None:
-        return _lacking(node)
-    labels = {node.name, *([server_name.value] if isinstance(server_name, Seen) else [])}
-    return Seen(
-        Listeners(
-            hosts=tuple(sorted(_hosts(node, routes) - ALL_INTERFACES)),
-            labels=tuple(sorted(label.lower() for label in labels)),
-            ui=_ui(node),
-            websocket=_websocket(node),
-            client=_client(node),
-        ),
-        seen.where if seen is not None else node.client_url or "",
-    )
+    where = first_source.where if first_source is not None else node.client_url
+    return Seen(listeners, where or "")
 
 
 def _hosts(node: Node, routes: RouteMap) -> set[str]:
+    """Return, in lower case, every host that a node listens on or advertises, or through which it is reached."""
     addresses = [address for address, name in routes.targets.items() if name == node.name]
     if node.client_url is not None:
         addresses.append(node.client_url)
     hosts: list[str | None] = []
     if isinstance(node.nats_config, Seen):
         config = node.nats_config.value
-        hosts += [config.client.host if config.client else None, config.websocket.host if config.websocket else None]
-        if config.cluster is not None:
-            hosts.append(config.cluster.listen.host if config.cluster.listen else None)
-            addresses += [config.cluster.advertise.value] if config.cluster.advertise else []
+        route_listener = config.cluster.listen if config.cluster is not None else None
+        hosts += [listen.host for listen in (config.client, config.websocket, route_listener) if listen]
+        if config.cluster is not None and config.cluster.advertise:
+            addresses.append(config.cluster.advertise.value)
     if isinstance(node.server, Seen):
         hosts += [node.server.value.client_host, node.server.value.cluster_host]
-    split = [host_port(address) for address in addresses]
-    return {host.lower() for host in [*hosts, *(each[0] for each in split if each)] if host}
+    valid_addresses = filter(None, map(host_port, addresses))
+    hosts += [host for host, _ in valid_addresses]
+    return {host.lower() for host in hosts if host}
 
 
-def _ui(node: Node) -> Evidence[int]:
+def _ui_port(node: Node) -> Evidence[int]:
+    """Return the port of the UI from symphony.config, or the default if that file does not set one."""
     config = node.symphony_config
     if isinstance(config, Missing):
         return as_unknown(config)
@@ -65,7 +66,8 @@ def _ui(node: Node) -> Evidence[int]:
     return Seen(DEFAULT_UI_PORT, config.where)
 
 
-def _websocket(node: Node) -> Evidence[int]:
+def _websocket_port(node: Node) -> Evidence[int]:
+    """Return the WebSocket port from VARZ, or else from nats.config, or the reason why the node has none."""
     reported = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
     if reported is not None:
         return Seen(reported.number, "VARZ")
@@ -78,25 +80,28 @@ def _websocket(node: Node) -> Evidence[int]:
         )
     if isinstance(node.server, Seen):
         return Missing.of(Reason.LACKS, "VARZ", "WebSocket port", "the server")
-    return _lacking(node)
+    return _why_port_is_unknown(node)
 
 
-def _client(node: Node) -> Evidence[int]:
+def _client_port(node: Node) -> Evidence[int]:
+    """Return the client port from VARZ, else from nats.config, else from the address at which the doctor connected."""
     if isinstance(node.server, Seen) and node.server.value.client_port:
         return Seen(node.server.value.client_port, "VARZ")
     if isinstance(node.nats_config, Seen):
         listen = node.nats_config.value.client
         if listen is not None:
             return Seen(listen.port, listen.where)
-    if node.client_url is not None and (asked := host_port(node.client_url)) and asked[1] is not None:
-        return Seen(asked[1], node.client_url)
+    if node.client_url is not None and (address := host_port(node.client_url)):
+        _, port = address
+        if port is not None:
+            return Seen(port, node.client_url)
     if isinstance(node.nats_config, Seen):
         return node.nats_config.value.unresolved
-    return _lacking(node)
+    return _why_port_is_unknown(node)
 
 
-def _lacking(node: Node) -> Missing:
-    """Say why neither the server nor nats.config tells: what was tried and failed before what nobody asked for."""
+def _why_port_is_unknown(node: Node) -> Missing:
+    """Return why neither the server nor nats.config gives a port. A failed read of the file is the best reason."""
     files = node.nats_config
     if isinstance(files, Missing) and files.state is not State.NOT_ASKED:
         return as_unknown(files)

@@ -1,14 +1,15 @@
-"""Matching of load balancer servers to nodes, and of pools to node ports.
+"""Matches the servers of load balancers to nodes, and their pools to the services of the nodes.
 
-Believed, in this order: the host that is written there, where it is known as a node's own or begins with its
-name; the port, where just one node has it. Names are not resolved: what stands behind one is the matter of
-the load balancer's own resolver. So servers with hosts that are not known are counted against the nodes that
-are left with that port, and a pool of which no host is known is the cluster's only where its ports say so.
+A server is matched by its host, if that is known as a node's or begins with a node's name, and else by a port that
+only one node has. Names are not resolved, because the load balancer has its own resolver. So servers with unknown
+hosts are counted against the remaining nodes with that port, and a pool without any known host belongs to the
+cluster only if its ports show that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -19,129 +20,173 @@ from symphony_doctor.model.load_balancer import LoadBalancer, Pool, PoolServer, 
 from symphony_doctor.model.names import is_address
 
 _UNRELATED = Missing.of(Reason.UNRELATED)
-_ENOUGH = 2
-"""Servers that make a pool of unknown hosts one of the cluster: on ports that one node alone has each, or of NATS."""
+_MIN_MATCHING_SERVERS = 2
+"""The servers on matching ports that a pool of unknown hosts needs to count as one of the cluster."""
 
 
 def match_servers_to_nodes(balancers: Iterable[LoadBalancer], nodes: Iterable[Node]) -> tuple[LoadBalancer, ...]:
-    """Fill in the service of every pool and the nodes of every server."""
-    view = _View(nodes)
-    every = sorted(balancers, key=lambda each: each.path)
-    pools = [pool for each in every if isinstance(each.content, Seen) for pool in each.content.value.pools]
-    by_host = {service for pool in pools if (service := view.service_by_host(pool)) is not None}
-    by_port = {found.value for pool in pools if isinstance(found := view.service_by_port(pool), Seen)}
-    return tuple(_placed(each, view, by_host, by_host | by_port) for each in every)
+    """Return the load balancers sorted by path, with the service of every pool and the nodes of every server."""
+    index = _EndpointIndex(nodes)
+    sorted_balancers = sorted(balancers, key=lambda balancer: balancer.path)
+    pools: list[Pool] = []
+    for balancer in sorted_balancers:
+        if isinstance(balancer.content, Seen):
+            pools += balancer.content.value.pools
+    certain_services = {service for service in map(index.service_by_host, pools) if service is not None}
+    likely_services = {service.value for service in map(index.service_by_port, pools) if isinstance(service, Seen)}
+    services_with_pool = certain_services | likely_services
+    return tuple(
+        _with_matched_pools(balancer, index, certain_services, services_with_pool) for balancer in sorted_balancers
+    )
 
 
-def _placed(balancer: LoadBalancer, view: _View, by_host: set[Service], found: set[Service]) -> LoadBalancer:
+def _with_matched_pools(
+    balancer: LoadBalancer, index: _EndpointIndex, certain_services: set[Service], services_with_pool: set[Service]
+) -> LoadBalancer:
+    """Return a load balancer in which each pool has its service, and each server of a known service its nodes."""
     if isinstance(balancer.content, Missing):
         return balancer
     pools = []
     for pool in balancer.content.value.pools:
-        service = _service(pool, view, by_host, found)
-        servers = view.servers(pool, service.value) if isinstance(service, Seen) else pool.servers
+        service = _service_of_pool(pool, index, certain_services, services_with_pool)
+        servers = index.servers(pool, service.value) if isinstance(service, Seen) else pool.servers
         pools.append(replace(pool, service=service, servers=servers))
     content = replace(balancer.content.value, pools=tuple(pools))
     return replace(balancer, content=Seen(content, balancer.content.where))
 
 
-def _service(pool: Pool, view: _View, by_host: set[Service], found: set[Service]) -> Evidence[Service]:
-    """Decide what a pool leads to; one of unknown hosts is of another application where a better one is found."""
-    certain = view.service_by_host(pool)
-    if certain is not None:
-        return Seen(certain, pool.where)
-    likely = view.service_by_port(pool)
-    if isinstance(likely, Seen):
-        return likely if likely.value not in by_host else _UNRELATED
-    return likely if view.services(pool) - found else _UNRELATED
+def _service_of_pool(
+    pool: Pool, index: _EndpointIndex, certain_services: set[Service], services_with_pool: set[Service]
+) -> Evidence[Service]:
+    """Return the service of the cluster that a pool leads to, or why that is unknown, or that it leads to none.
+
+    A pool of unknown hosts belongs to another application if a better pool exists for its service. ``certain_services``
+    have a pool that is matched by host, and ``services_with_pool`` have one that is matched by host or by port.
+    """
+    by_host = index.service_by_host(pool)
+    if by_host is not None:
+        return Seen(by_host, pool.where)
+    by_port = index.service_by_port(pool)
+    if isinstance(by_port, Seen):
+        return _UNRELATED if by_port.value in certain_services else by_port
+    could_be_missing_pool = bool(index.possible_services(pool) - services_with_pool)
+    return by_port if could_be_missing_pool else _UNRELATED
 
 
-class _Place:
-    def __init__(self, node: str, heard: Listeners) -> None:
+class _NodeEndpoints:
+    """The hosts and names of one node, and the port of each of its services."""
+
+    def __init__(self, node: str, listeners: Listeners) -> None:
         self.node = node
-        self.hosts = heard.hosts
-        self.labels = heard.labels
-        ports = {Service.UI: heard.ui, Service.WEBSOCKET: heard.websocket, Service.NATS: heard.client}
+        self.hosts = listeners.hosts
+        self.labels = listeners.labels
+        ports = {Service.UI: listeners.ui, Service.WEBSOCKET: listeners.websocket, Service.NATS: listeners.client}
         self.ports = {service: port.value for service, port in ports.items() if isinstance(port, Seen)}
 
-    def has(self, service: Service, port: int | None) -> bool:
+    def serves(self, service: Service, port: int | None) -> bool:
         return (service, port) in self.ports.items()
 
     def owns(self, host: str) -> bool:
+        """Tell whether a host is one of the node's, or a name that begins with the name of the node."""
         return host in self.hosts or (not is_address(host) and host.partition(".")[0] in self.labels)
 
 
-class _View:
-    """The nodes by host and port."""
+class _EndpointIndex:
+    """Looks up the nodes and services that the servers of a pool lead to, by host and port."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
-        self.places = [_Place(node.name, node.listeners.value) for node in nodes if isinstance(node.listeners, Seen)]
-        everywhere = [host for each in self.places for host in each.hosts]
-        # loopback is the load balancer's own machine: it is a node's only where all nodes are on one
-        self.one_machine = bool(everywhere) and all(host in LOOPBACK_HOSTS for host in everywhere)
+        self._nodes = [
+            _NodeEndpoints(node.name, node.listeners.value) for node in nodes if isinstance(node.listeners, Seen)
+        ]
+        all_hosts = set(chain.from_iterable(node.hosts for node in self._nodes))
+        self._are_all_on_loopback = bool(all_hosts) and all_hosts <= LOOPBACK_HOSTS
 
-    def owners(self, server: PoolServer) -> list[_Place]:
-        """Return the nodes whose host is written there, whatever the port."""
+    def _owners(self, server: PoolServer) -> list[_NodeEndpoints]:
+        """Return the nodes that have the host of a pool's server, whatever its port."""
         if server.host is None:
             return []
         if server.host in LOOPBACK_HOSTS:
-            return self.places if self.one_machine else []
-        return [place for place in self.places if place.owns(server.host)]
+            # loopback is the load balancer's own machine: it is a node's only if all nodes are on one
+            return self._nodes if self._are_all_on_loopback else []
+        return [node for node in self._nodes if node.owns(server.host)]
+
+    def _with_unknown_host(self, pool: Pool) -> list[PoolServer]:
+        return [server for server in pool.servers if not self._owners(server)]
 
     def service_by_host(self, pool: Pool) -> Service | None:
-        """Return the service that most servers with known hosts lead to."""
-        counts = {
-            service: sum(
-                any(owner.has(service, server.port) for owner in self.owners(server)) for server in pool.servers
-            )
-            for service in Service
-        }
-        best = max(counts, key=lambda service: counts[service])
-        return best if counts[best] else None
+        """Return the service that most servers with known hosts lead to, or ``None`` if none leads to any."""
+        server_counts = dict.fromkeys(Service, 0)
+        for server in pool.servers:
+            owners = self._owners(server)
+            for service in Service:
+                if any(owner.serves(service, server.port) for owner in owners):
+                    server_counts[service] += 1
+        commonest = max(server_counts, key=lambda service: server_counts[service])
+        return commonest if server_counts[commonest] else None
 
-    def services(self, pool: Pool) -> set[Service]:
-        """Return the services that the ports alone allow: any, where there may be servers without a port here."""
+    def possible_services(self, pool: Pool) -> set[Service]:
+        """Return the services that a node has on a port of the pool's unknown hosts; all if its servers are unknown."""
         if pool.open_ended and not pool.servers:
             return set(Service)
-        ports = {server.port for server in pool.servers if not self.owners(server)}
-        return {service for place in self.places for service, port in place.ports.items() if port in ports}
+        pool_ports = {server.port for server in self._with_unknown_host(pool)}
+        services: set[Service] = set()
+        for node in self._nodes:
+            services.update(service for service, port in node.ports.items() if port in pool_ports)
+        return services
 
     def service_by_port(self, pool: Pool) -> Evidence[Service]:
-        """Return the service where the ports alone make the pool one of the cluster."""
+        """Return the service that the ports of a pool's unknown hosts point to, or why they point to none."""
+        servers = self._with_unknown_host(pool)
         for service in Service:
-            addresses = {
-                (server.host, server.port): [place.node for place in self.places if place.has(service, server.port)]
-                for server in pool.servers
-                if not self.owners(server)
-            }
-            single = {names[0] for names in addresses.values() if len(names) == 1}
-            offering = [place for place in self.places if service in place.ports]
-            of_nats = service is not Service.UI and len(addresses) >= _ENOUGH
-            as_many = bool(addresses) and all(addresses.values()) and (of_nats or len(addresses) == len(offering))
-            if len(single) >= _ENOUGH or as_many:
+            if self._do_ports_point_to(service, servers):
                 return Seen(service, pool.where)
-        if not self.services(pool):
+        if not self.possible_services(pool):
             return _UNRELATED
         if pool.open_ended:
             return Missing.of(Reason.INVALID, pool.where, f"{pool.title}: {pool.open_ended}")
-        unknown = sorted({server.address for server in pool.servers if not self.owners(server)})
-        why = f"it is unknown whether {', '.join(unknown[:3])} is a node, because no node has this host"
+        unknown_addresses = sorted({server.address for server in servers})
+        why = f"it is unknown whether {', '.join(unknown_addresses[:3])} is a node, because no node has this host"
         return Missing.of(Reason.UNREADABLE, pool.where, why)
 
+    def _do_ports_point_to(self, service: Service, servers: list[PoolServer]) -> bool:
+        """Tell whether the ports of some servers are enough to conclude that they are the nodes' ``service``.
+
+        They are if they single out several nodes. Otherwise each must be a port of the service, and there must be one
+        server for each node. For the WebSocket and client ports, several servers are enough.
+        """
+        nodes_by_address = {}
+        for server in servers:
+            nodes_with_port = [node.node for node in self._nodes if node.serves(service, server.port)]
+            nodes_by_address[server.host, server.port] = nodes_with_port
+        singled_out_nodes = {names[0] for names in nodes_by_address.values() if len(names) == 1}
+        if len(singled_out_nodes) >= _MIN_MATCHING_SERVERS:
+            return True
+        do_all_ports_match = bool(nodes_by_address) and all(nodes_by_address.values())
+        is_one_for_each_node = len(nodes_by_address) == sum(service in node.ports for node in self._nodes)
+        are_several_of_nats = service is not Service.UI and len(nodes_by_address) >= _MIN_MATCHING_SERVERS
+        return do_all_ports_match and (is_one_for_each_node or are_several_of_nats)
+
     def servers(self, pool: Pool, service: Service) -> tuple[PoolServer, ...]:
-        """Return the servers of a pool of that service with the nodes that each may be."""
-        sure: dict[str, tuple[str, ...]] = {}
+        """Return the servers of a pool of that service, each with the nodes that it may be.
+
+        A server with a known host is a node of that host with the right port. Any other server may be each node with
+        the right port that no server is known to be.
+        """
+        nodes_by_known_address: dict[str, tuple[str, ...]] = {}
         for server in pool.servers:
-            if owners := self.owners(server):
-                sure[server.address] = tuple(sorted(each.node for each in owners if each.has(service, server.port)))
-        taken = {names[0] for names in sure.values() if len(names) == 1}
-        left = [place for place in self.places if place.node not in taken]
-        return tuple(
-            replace(
-                server,
-                nodes=sure[server.address]
-                if server.address in sure
-                else tuple(sorted(place.node for place in left if place.has(service, server.port))),
-            )
-            for server in pool.servers
-        )
+            if owners := self._owners(server):
+                nodes_by_known_address[server.address] = _names_of_serving(owners, service, server.port)
+        identified_names = {names[0] for names in nodes_by_known_address.values() if len(names) == 1}
+        remaining_nodes = [node for node in self._nodes if node.node not in identified_names]
+        matched_servers = []
+        for server in pool.servers:
+            if server.address in nodes_by_known_address:
+                names = nodes_by_known_address[server.address]
+            else:
+                names = _names_of_serving(remaining_nodes, service, server.port)
+            matched_servers.append(replace(server, nodes=names))
+        return tuple(matched_servers)
+
+
+def _names_of_serving(nodes: list[_NodeEndpoints], service: Service, port: int | None) -> tuple[str, ...]:
+    return tuple(sorted(node.node for node in nodes if node.serves(service, port)))

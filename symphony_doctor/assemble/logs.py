@@ -1,13 +1,14 @@
-"""Matching of given logs to nodes.
+"""Matches the logs that the operator has given to nodes.
 
-Believed: the name it was given with; else the node whose server, host or service the log names; else,
-where there is just one node and one log, that one.
+The name with which a log was given decides. Else it belongs to the node whose server, host or service it names. Else
+it belongs to the only node, if there is just one.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -21,111 +22,138 @@ from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import join_names
 from symphony_doctor.sources.observation import GivenLog
 
-_LATELY = 600.0
-_REPLICA = lazy_pattern(r"[-_.]\d+$")
+_RECENT_SECONDS = 600.0
+_REPLICA_NUMBER = lazy_pattern(r"[-_.]\d+$")
 
 
 def with_logs(nodes: tuple[Node, ...], given: Iterable[GivenLog]) -> tuple[Node, ...]:
-    """Return the nodes with the logs that were given for them. Raises ``UsageError`` where one is no node's."""
-    found = {node.name: node for node in nodes}
-    unread: set[str] = set()
-    for each in given:
-        for name, log in _placed(nodes, each).items():
-            if name in unread and isinstance(log, Seen):
-                continue  # one log that was given does not replace another that cannot be read
+    """Return the nodes with the logs that were given for them. Raise ``UsageError`` for a log that fits no node."""
+    node_by_name = {node.name: node for node in nodes}
+    nodes_with_unread_log: set[str] = set()
+    for given_log in given:
+        for name, log in _logs_by_node(nodes, given_log).items():
             if isinstance(log, Missing):
-                unread.add(name)
-            found[name] = replace(found[name], log=_both(found[name].log, log))
-    return tuple(_with_gap(found[node.name]) for node in nodes)
+                nodes_with_unread_log.add(name)
+            elif name in nodes_with_unread_log:
+                continue  # a readable log must not hide that another given log cannot be read
+            node = node_by_name[name]
+            node_by_name[name] = replace(node, log=_combine_logs(node.log, log))
+    return tuple(_with_gap(node_by_name[node.name]) for node in nodes)
 
 
 def _with_gap(node: Node) -> Node:
     """Mark a log as incomplete if journald has dropped lines lately."""
-    entries = (each for log in items_of(node.log) if log.history for each in log.history.entries)
-    ends = [each.until for each in entries if each.kind is EntryKind.SUPPRESSED]
-    if isinstance(node.log, Seen) and ends and (node.log.read_at or 0.0) - max(ends) < _LATELY:
+    entries = chain.from_iterable(log.history.entries for log in items_of(node.log) if log.history)
+    last_drop_at = max((entry.until for entry in entries if entry.kind is EntryKind.SUPPRESSED), default=None)
+    if last_drop_at is None or not isinstance(node.log, Seen):
+        return node
+    if (node.log.read_at or 0.0) - last_drop_at < _RECENT_SECONDS:
         return replace(node, log=replace(node.log, lacking=Missing.of(Reason.SUPPRESSED, node.log.where)))
     return node
 
 
 def unread_logs(given: Iterable[GivenLog]) -> tuple[str, ...]:
     """Return why logs that were given could not be read, in a sentence each."""
-    return tuple(f"--log: {each.logs.why}" for each in given if isinstance(each.logs, Missing))
+    return tuple(f"--log: {given_log.logs.why}" for given_log in given if isinstance(given_log.logs, Missing))
 
 
-def _both(own: Evidence[tuple[Log, ...]], given: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
-    """Add a log that was given to those there are; one that was asked for and cannot be read is missed."""
-    if isinstance(given, Seen) and isinstance(own, Seen):
-        return Seen((*own.value, *given.value), f"{own.where}, {given.where}", read_at=own.read_at)
+def _combine_logs(existing: Evidence[tuple[Log, ...]], given: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
+    """Append a given log to the existing logs of a node. If either is missing, the given one alone counts."""
+    if isinstance(given, Seen) and isinstance(existing, Seen):
+        return Seen((*existing.value, *given.value), f"{existing.where}, {given.where}", read_at=existing.read_at)
     return given
 
 
-def _placed(nodes: tuple[Node, ...], given: GivenLog) -> dict[str, Evidence[tuple[Log, ...]]]:
-    names = ", ".join(node.name for node in nodes)
-    if given.given_name is not None:
-        node = next((each for each in nodes if given.given_name in _names(each)), None)
-        if node is None:
-            raise UsageError(f"--log: {given.given_name} is not a node of this cluster. Expected one of {names}")
-    else:
-        node = nodes[0] if len(nodes) == 1 else None
+def _logs_by_node(nodes: tuple[Node, ...], given: GivenLog) -> dict[str, Evidence[tuple[Log, ...]]]:
+    """Split a given log file among the nodes, and return the part of each by its name.
+
+    A file can mix the logs of several services. If it was given without a name, each goes to the node that it names.
+    Otherwise, or if none names a node, one of them goes to the default node. Raise ``UsageError`` if there is none.
+    """
+    default_node = _default_node(nodes, given)
     if isinstance(given.logs, Missing):
-        if node is None:
+        if default_node is None:
+            names = ", ".join(node.name for node in nodes)
             raise UsageError(f"--log: {given.logs.why}. Use --log NAME=FILE, where NAME is one of {names}")
-        return {node.name: replace(given.logs, where=f"--log {given.path}")}
+        return {default_node.name: replace(given.logs, where=f"--log {given.path}")}
     logs = given.logs.value
-    placed: dict[str, Log] = {}
-    for log in logs if given.given_name is None else ():
-        owners = [each for each in nodes if _names(each) & _named_in(log)]
-        if len(owners) == 1:
-            placed.setdefault(owners[0].name, log)
-    if not placed:
-        if node is None:
+    log_by_node: dict[str, Log] = {}
+    if given.given_name is None:
+        for log in logs:
+            named_nodes = [node for node in nodes if _names_node(log, node)]
+            if len(named_nodes) == 1:
+                log_by_node.setdefault(named_nodes[0].name, log)
+    if not log_by_node:
+        if default_node is None:
             raise UsageError(f"--log: {_why_unplaced(nodes, given.path, logs)}")
-        placed[node.name] = _one_of(logs, node, given.path)
-    return {name: Seen((log,), given.path, read_at=given.logs.read_at) for name, log in placed.items()}
+        log_by_node[default_node.name] = _service_log_of_node(logs, default_node, given.path)
+    return {name: Seen((log,), given.path, read_at=given.logs.read_at) for name, log in log_by_node.items()}
+
+
+def _default_node(nodes: tuple[Node, ...], given: GivenLog) -> Node | None:
+    """Return the node that ``--log NAME=FILE`` names, or without a name the only node; else ``None``.
+
+    Raise ``UsageError`` if no node has that name.
+    """
+    if given.given_name is None:
+        return nodes[0] if len(nodes) == 1 else None
+    for node in nodes:
+        if given.given_name in _names_of_node(node):
+            return node
+    names = ", ".join(node.name for node in nodes)
+    raise UsageError(f"--log: {given.given_name} is not a node of this cluster. Expected one of {names}")
+
+
+def _names_node(log: Log, node: Node) -> bool:
+    return bool(_names_of_node(node) & _names_in_log(log))
 
 
 def _why_unplaced(nodes: tuple[Node, ...], path: str, logs: tuple[Log, ...]) -> str:
-    mixed = [each.name for each in nodes if any(_names(each) & _named_in(log) for log in logs)]
-    if mixed:
+    """Return the error message for a log file that names several nodes at once, or none."""
+    names_in_file = set(chain.from_iterable(map(_names_in_log, logs)))
+    named_nodes = [node.name for node in nodes if _names_of_node(node) & names_in_file]
+    if named_nodes:
         return (
-            f"{path} contains lines of {join_names(mixed)}, but not which node wrote each line. "
+            f"{path} contains lines of {join_names(named_nodes)}, but not which node wrote each line. "
             "Save the log of each node to a separate file, and use --log NAME=FILE"
         )
     names = ", ".join(node.name for node in nodes)
     return f"the node of {path} is unknown. Use --log NAME={path}, where NAME is one of {names}"
 
 
-def _one_of(logs: tuple[Log, ...], node: Node, path: str) -> Log:
-    """Choose the service that is the node's, of a log in which several are mixed."""
-    every = list(logs)
-    for choice in (
-        every,
-        [log for log in every if _names(node) & _named_in(log)],
-        [log for log in every if "symphony" in log.service.lower()],
-        [log for log in every if log.server_name or log.started_at is not None or log.quorum_at is not None],
-        [log for log in every if log.events],
-    ):
-        if len(choice) == 1:
-            return choice[0]
-    if not any(log.events or log.quorum_at or log.started_at for log in every):
-        return every[0]  # none of them says anything
-    services = ", ".join(log.service or "lines without a service" for log in every)
+def _service_log_of_node(logs: tuple[Log, ...], node: Node, path: str) -> Log:
+    """Choose the node's log among those of the services that the file at ``path`` mixes.
+
+    The first test that leaves exactly one log decides. Raise ``UsageError`` if none does and the choice matters.
+    """
+    naming_node = [log for log in logs if _names_node(log, node)]
+    of_symphony = [log for log in logs if "symphony" in log.service.lower()]
+    of_nats_server = [log for log in logs if log.server_name or log.started_at is not None or log.quorum_at is not None]
+    with_events = [log for log in logs if log.events]
+    for candidates in (list(logs), naming_node, of_symphony, of_nats_server, with_events):
+        if len(candidates) == 1:
+            return candidates[0]
+    if not any(log.events or log.quorum_at or log.started_at for log in logs):
+        return logs[0]  # none of them contains anything of use
+    services = ", ".join(log.service or "lines without a service" for log in logs)
     raise UsageError(
         f"--log: {path} contains several services ({services}), and it is unknown which one is {node.name}"
     )
 
 
-def _names(node: Node) -> set[str]:
+def _names_of_node(node: Node) -> set[str]:
     return {node.name, node.peer_name}
 
 
-def _named_in(log: Log) -> set[str]:
-    host = {log.host, log.host.partition(".")[0]}
-    service = _REPLICA.sub("", log.service)
-    # a stack or a project stands before the name
+def _names_in_log(log: Log) -> set[str]:
+    """Return every name by which a log may refer to its node: those of its server, its host and its service."""
+    short_host, _, _ = log.host.partition(".")
+    service = _REPLICA_NUMBER.sub("", log.service)
+    # the name of a stack or a project can stand before that of the service
+    _, _, service_without_project = service.rpartition("_")
     # a file is named after its node, or its directory is
-    parts = [part.removesuffix(".log") for part in re.split(r"[/:\[\]]", log.service)]
-    # lines without a label can be of several servers
-    unlabelled = () if log.service or log.host else log.former_names
-    return {log.server_name, *unlabelled, log.service, service, service.rpartition("_")[2], *parts, *host} - {""}
+    path_parts = [part.removesuffix(".log") for part in re.split(r"[/:\[\]]", log.service)]
+    names = {log.server_name, log.host, short_host, log.service, service, service_without_project, *path_parts}
+    if not log.service and not log.host:
+        names.update(log.former_names)  # lines without a label can be of several servers
+    return names - {""}

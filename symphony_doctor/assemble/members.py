@@ -1,31 +1,31 @@
-"""Discovery of the members of the cluster from all observations.
+"""Decides which nodes the cluster has, from all observations.
 
-A node is known from its files (a directory that was given), from NATS (a server that answered, or that
-another server has routes to) and from routes (an address that nodes are configured to connect to).
-These need not agree. Believed, in this order:
+A node is known from its files (a directory that was given), from NATS (a server that answered, or that another
+server has routes to) or from routes (an address that nodes are configured to connect to). These need not agree. The
+rules apply in this order:
 
-1. every directory given is a node, whatever the servers say;
-2. every server that answered is a node; it is the one with its ``server_name``, else the one whose
-   nats.config names its address and whose store it uses, else that of a directory without a readable nats.config: the
-   one of its name, or where one such directory and one such server are left over, that one; else one more node;
-3. every server that another server has routes to is a node, unless it is of another cluster (see ``foreign``), or it is
-   silent on them and a directory could not be read: then it is the node of that directory;
-4. an address that more than half of the nodes are configured to connect to, or that answers as a route
-   port, and at which no node above is, is a node that is down or was not looked at: it bears the name
-   that it answers with, or that of the one unaccounted peer of the meta group where there is just one
-   such address and one such peer, else it is called by its host. Half of the nodes are enough if the host has the
-   name of such a peer.
+1. Every directory that was given is a node, whatever the servers report.
+2. Every server that answered is a node. It belongs to the directory with its ``server_name``, else to the one whose
+   nats.config names its address and whose store it uses. Else it belongs to a directory without a readable
+   nats.config: the one with its name, or the only one left if it is the only server left. Else it is a further node.
+3. Every server that another server has routes to is a node, unless it belongs to another cluster (see ``foreign``).
+   If it does not answer through those routes and a directory could not be read, it is the node of that directory.
+4. Any other address is a node if it answers as a route port, or if more than half of the nodes list it. Half are
+   enough if the host has the name of an unaccounted peer of the meta group. The node gets the name that it answers
+   with, else that of the only unaccounted peer if there is only one such address, else that of its host.
 
-A peer of the meta group alone is no node: it may be a ghost of one that was removed. An address alone is none either
-where all peers of the meta group are known nodes, and those that list the address have no route to one of them: that
-node has moved, and it was its address.
+A peer of the meta group alone is not a node, because it may be a stale peer. Neither is an address if all peers of
+the meta group are known nodes, and the nodes that list the address have no route to one of them: that node has
+moved, and this was its address.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from itertools import chain
 from pathlib import PurePath
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -46,6 +46,13 @@ from symphony_doctor.model.stateful_sets import shared_stateful_set
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
 
 
+class _NamedAnswers(NamedTuple):
+    """The answers of a server that has reported its name."""
+
+    answers: ServerAnswers
+    server_name: str
+
+
 def find_members(
     files: Iterable[NodeFiles],
     answers: Iterable[ServerAnswers],
@@ -53,74 +60,85 @@ def find_members(
     scope: Scope,
     foreign: frozenset[str] = frozenset(),
 ) -> list[NodeDraft]:
-    """Return the nodes known from files, from answers, and from the routes that servers have.
+    """Return a node for each directory, each server that answered, and each server that another has a route to.
 
-    ``unreachable`` are the names of servers that did not answer by way of those that have a route to them, ``foreign``
-    the ids of servers of another cluster.
+    A server and its directory become one node. ``unreachable`` are the names of servers that did not answer through
+    the routes of their peers. ``foreign`` are the IDs of servers of another cluster.
     """
     members = drafts_from_files(files, scope)
-    failed: list[ServerAnswers] = []
-    left: list[tuple[ServerAnswers, str]] = []
-    # of two servers with one name, the one of the directory with that name comes first
-    own = {(member.directory, member.server_name) for member in members if member.directory is not None}
-    for answered in sorted(answers, key=lambda each: (each.directory, each.server_name) not in own):
-        name = answered.server_name
-        if name is None:
-            failed.append(answered)
-        elif not _take(members, answered, name):
-            left.append((answered, name))
-    asked = frozenset(answered.directory for answered in failed if answered.directory is not None)
-    _place_left(members, left, asked, scope)
-    for answered in failed:
-        _place_failed(members, answered)
+    configured_servers = {(member.directory, member.server_name) for member in members if member.directory is not None}
+
+    def matches_its_directory(answered: ServerAnswers) -> bool:
+        return (answered.directory, answered.server_name) in configured_servers
+
+    failed_attempts: list[ServerAnswers] = []
+    unmatched_servers: list[_NamedAnswers] = []
+    # of two servers with one name, the one that was reached through the directory with that name comes first
+    for answered in sorted(answers, key=lambda answered: not matches_its_directory(answered)):
+        if answered.server_name is None:
+            failed_attempts.append(answered)
+        elif not _assign_to_known_node(members, answered, answered.server_name):
+            unmatched_servers.append(_NamedAnswers(answered, answered.server_name))
+    silent_directories = frozenset(attempt.directory for attempt in failed_attempts if attempt.directory is not None)
+    _assign_unmatched_servers(members, unmatched_servers, silent_directories, scope)
+    for attempt in failed_attempts:
+        _assign_failed_attempt(members, attempt)
     _name_by_servers(members)
     _name_by_hosts(members)
     _name_blank_container(members)
-    _from_routes(members, unreachable, foreign, scope)
+    _add_routed_servers(members, unreachable, foreign, scope)
     return members
 
 
 def _name_by_servers(members: list[NodeDraft]) -> None:
-    """Replace the name of a host by that of its server, once it is known. A server without a name reports its id."""
-    for at, member in enumerate(members):
-        reported = (each.value for each in (member.node.server, member.node.greeting) if isinstance(each, Seen))
-        name = next((each.server_name for each in reported if each.server_name != each.server_id), None)
-        if (
-            member.is_named_by_host
-            and name
-            and all(name not in {each.node.name, each.server_name} for each in members if each is not member)
-        ):
-            members[at] = replace(member, node=replace(member.node, name=name), server_name=name)
+    """Rename each node that is named after its host to the name that its server reports, if no other node has it."""
+    for index, member in enumerate(members):
+        reports = (report.value for report in (member.node.server, member.node.greeting) if isinstance(report, Seen))
+        # a server without a name reports its ID in place of it
+        name = next((report.server_name for report in reports if report.server_name != report.server_id), None)
+        if not member.is_named_by_host or not name:
+            continue
+        is_taken = any(name in {other.node.name, other.server_name} for other in members if other is not member)
+        if not is_taken:
+            members[index] = replace(member, node=replace(member.node, name=name), server_name=name)
 
 
 def _name_by_hosts(members: list[NodeDraft]) -> None:
-    """Call servers without a unique name by their hosts, so that no remedy sends the operator to the wrong one."""
-    peers = stored_peers(member.node for member in members)[1]
-    claims = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
-    twins = [indexes for indexes in claims.values() if len(indexes) > 1]
-    nameless = [[index] for index, member in enumerate(members) if _is_nameless(member)]
-    for indexes in (*twins, *nameless):
-        hosts = {index: _as_peer(host, peers) for index in indexes if (host := _host_of(members[index]))}
-        other_names = {member.node.name for index, member in enumerate(members) if index not in hosts}
-        are_distinct = len(set(hosts.values())) == len(hosts) and other_names.isdisjoint(hosts.values())
-        if not are_distinct:
-            continue
-        for index, host in hosts.items():
-            members[index] = replace(members[index], node=replace(members[index].node, name=host))
+    """Rename the nodes whose servers share a name, or have none, to their hosts.
+
+    Otherwise a remedy could send the operator to the wrong node. The names stay if the hosts are not unique either.
+    """
+    _, peer_ids = stored_peers(member.node for member in members)
+    indexes_by_name = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
+    groups_with_one_name = [indexes for indexes in indexes_by_name.values() if len(indexes) > 1]
+    nameless_nodes = [[index] for index, member in enumerate(members) if _is_nameless(member)]
+    for indexes in (*groups_with_one_name, *nameless_nodes):
+        hosts = {index: _host_of(members[index]) for index in indexes}
+        new_names = {index: _peer_name_of_host(host, peer_ids) for index, host in hosts.items() if host}
+        other_names = {member.node.name for index, member in enumerate(members) if index not in new_names}
+        are_unique = len(set(new_names.values())) == len(new_names) and other_names.isdisjoint(new_names.values())
+        if are_unique:
+            for index, name in new_names.items():
+                members[index] = replace(members[index], node=replace(members[index].node, name=name))
 
 
 def _name_blank_container(members: list[NodeDraft]) -> None:
-    """Call the one container without a nats.config by the one peer of the meta group that no other node is."""
-    unnamed = [index for index, member in enumerate(members) if member.server_name is None]
-    if len(unnamed) != 1:
+    """Name a container that has no nats.config after the peer of the meta group that no other node accounts for.
+
+    This is done only if there is exactly one node without a server name, and exactly one such peer.
+    """
+    unnamed_indexes = [index for index, member in enumerate(members) if member.server_name is None]
+    if len(unnamed_indexes) != 1:
         return
-    blank = members[unnamed[0]]
+    index = unnamed_indexes[0]
+    blank = members[index]
     is_named_by_directory = blank.node.name == PurePath(blank.directory or "").name
     if not (is_in_container(blank.node) and is_named_by_directory and isinstance(blank.node.nats_config, Missing)):
         return
-    peers = (_meta_peers(members) or _stored_names(members, ())) - {member.server_name for member in members}
-    if len(peers) == 1 and peers.isdisjoint(member.node.name for member in members):
-        members[unnamed[0]] = replace(blank, node=replace(blank.node, name=peers.pop()))
+    peer_names = _meta_peer_names(members) or _stored_peer_names(members, ())
+    unaccounted_peers = peer_names - {member.server_name for member in members}
+    if len(unaccounted_peers) == 1 and unaccounted_peers.isdisjoint(member.node.name for member in members):
+        members[index] = replace(blank, node=replace(blank.node, name=unaccounted_peers.pop()))
 
 
 def _is_nameless(member: NodeDraft) -> bool:
@@ -130,7 +148,7 @@ def _is_nameless(member: NodeDraft) -> bool:
     return member.server_name == member.server_id
 
 
-def _as_peer(host: str, peers: frozenset[str]) -> str:
+def _peer_name_of_host(host: str, peers: frozenset[str]) -> str:
     """Return a host name without its domain if the meta group has a peer of that name, else the whole name."""
     label = host.partition(".")[0]
     return label if peer_id(label) in peers else host
@@ -145,58 +163,79 @@ def _host_of(member: NodeDraft) -> str:
 
 
 def with_ui(members: list[NodeDraft], answers: Iterable[UiAnswers]) -> list[NodeDraft]:
-    """Give each node what its UI port answered."""
-    every = list(answers)
-    by_directory = {each.directory: each.ui for each in every if each.directory}
-    by_client = {each.client: each.ui for each in every if each.client and not each.directory}
-    found = (
-        by_directory.get(member.directory or "") or by_client.get(member.node.client_url or "") for member in members
-    )
-    return [
-        replace(member, node=replace(member.node, ui=ui)) if ui is not None else member
-        for member, ui in zip(members, found, strict=True)
-    ]
+    """Give each node what its UI port answered. An answer is matched by directory, or else by client address."""
+    all_answers = list(answers)
+    by_directory = {answer.directory: answer.ui for answer in all_answers if answer.directory}
+    by_client_url = {answer.client: answer.ui for answer in all_answers if answer.client and not answer.directory}
+    completed = []
+    for member in members:
+        ui = by_directory.get(member.directory or "") or by_client_url.get(member.node.client_url or "")
+        completed.append(member if ui is None else replace(member, node=replace(member.node, ui=ui)))
+    return completed
 
 
 def with_expected(
     members: list[NodeDraft], routes: RouteMap, answers: Iterable[ServerAnswers], scope: Scope
 ) -> list[NodeDraft]:
-    """Add the nodes that are known only from routes or from an address that was given and is silent."""
-    known = {member.server_name for member in members}
-    # a node whose own address is not known is the node of some such address, and maybe bears the peer's name
-    unplaced = [member for member in members if is_unplaced(member, routes)]
-    silent = [address for address, answering in routes.expected if answering is None]
-    peers = sorted(
-        (_meta_peers(members) or _stored_names(members, silent))
-        - known
-        - {*(member.node.name for member in unplaced), *(answering for _, answering in routes.expected)}
-    )
-    if not peers and (_is_complete(members) or _has_stored_peers(members, routes)):
-        # all peers answer: it is a former address, or a load balancer before the routes; beside an even number of peers
-        # it is more likely the last node of the cluster, which has never started
-        even = len(members) % 2 == 0
-        silent = [address for address in silent if even and not _is_former(address, members, routes)]
-        silent = [address for address in silent if not _is_of_dropped_pod(address, members)]
-    addresses = silent[len(unplaced) :]
-    # as many unaccounted peers as addresses: they are these, though it is not known which is which
-    names = peers if len(peers) == len(addresses) else [_name_at(each, routes, members) for each in addresses]
-    known_from = ("routes", "nats") if names is peers else ("routes",)
-    labels = {member.node.name for member in members}
-    everyone = [
-        *members,
-        *(
-            _expected(answering, ("routes", "nats"), scope)
-            for _, answering in routes.expected
-            if answering is not None and answering not in labels
-        ),
-        *(_expected(name, known_from, scope) for name in names if name not in labels),
+    """Add the nodes that are known only from a route address, or from a given client address that does not respond.
+
+    Such nodes are down or were not examined, but they count for the size of the cluster and its quorum.
+    """
+    existing_names = {member.node.name for member in members}
+    answering_names = [name for _, name in routes.expected if name is not None]
+    silent_names, known_from = _names_at_silent_addresses(members, routes)
+    all_members = list(members)
+    all_members += [
+        _expected_node(name, ("routes", "nats"), scope) for name in answering_names if name not in existing_names
     ]
-    return _with_silent(with_absent_pods(everyone), answers, scope)
+    all_members += [_expected_node(name, known_from, scope) for name in silent_names if name not in existing_names]
+    return _with_silent_addresses(with_absent_pods(all_members), answers, scope)
+
+
+def _names_at_silent_addresses(members: list[NodeDraft], routes: RouteMap) -> tuple[list[str], tuple[str, ...]]:
+    """Return names for the further nodes at route addresses that gave no name, and the sources that show these nodes.
+
+    If the meta group has as many unaccounted peers as there are such addresses, the nodes get the names of the peers.
+    Otherwise they are named after their addresses.
+    """
+    # a node whose own address is unknown is at one of these addresses, and may have the name of such a peer
+    unplaced_members = [member for member in members if is_unplaced(member, routes)]
+    silent_addresses = [address for address, name in routes.expected if name is None]
+    accounted_names = {
+        *(member.server_name for member in members),
+        *(member.node.name for member in unplaced_members),
+        *(name for _, name in routes.expected),
+    }
+    peer_names = _meta_peer_names(members) or _stored_peer_names(members, silent_addresses)
+    unaccounted_peers = sorted(peer_names - accounted_names)
+    if not unaccounted_peers and (_do_all_peers_answer(members) or _are_all_stored_peers_present(members, routes)):
+        silent_addresses = [address for address in silent_addresses if _may_be_unstarted_node(address, members, routes)]
+    further_addresses = silent_addresses[len(unplaced_members) :]
+    if len(unaccounted_peers) == len(further_addresses):
+        # it is not known which peer is at which address
+        return unaccounted_peers, ("routes", "nats")
+    return [_name_at(address, routes, members) for address in further_addresses], ("routes",)
+
+
+def _may_be_unstarted_node(address: str, members: list[NodeDraft], routes: RouteMap) -> bool:
+    """Tell whether a silent address is probably a node that has never started, given that all peers are present.
+
+    It is more likely a former address or a load balancer, unless the cluster has an even number of nodes without it.
+    """
+    if len(members) % 2 != 0:
+        return False
+    return not _is_former_address(address, members, routes) and not _is_of_dropped_pod(address, members)
+
+
+def _first_label(address: str) -> str:
+    """Return the host of ``host:port`` up to its first dot."""
+    host, _ = split(address)
+    return host.partition(".")[0]
 
 
 def _name_at(address: str, routes: RouteMap, members: Iterable[NodeDraft]) -> str:
     """Return the name for an unknown node at an address: that of its pod in a StatefulSet, else that of its host."""
-    label = split(address)[0].partition(".")[0]
+    label = _first_label(address)
     stateful_set = shared_stateful_set(member.node for member in members)
     is_pod = stateful_set is not None and stateful_set.ordinal_of(label) is not None
     return label if is_pod else routes.name_at(address)
@@ -204,62 +243,78 @@ def _name_at(address: str, routes: RouteMap, members: Iterable[NodeDraft]) -> st
 
 def _is_of_dropped_pod(address: str, members: Iterable[NodeDraft]) -> bool:
     """Tell whether an address is that of a pod beyond ``spec.replicas``, which its StatefulSet will not start."""
-    label = split(address)[0].partition(".")[0]
+    label = _first_label(address)
     stateful_set = shared_stateful_set(member.node for member in members)
     if stateful_set is None or stateful_set.ordinal_of(label) is None:
         return False
     return label not in stateful_set.wanted_pods
 
 
-def _is_complete(members: Iterable[NodeDraft]) -> bool:
+def _do_all_peers_answer(members: Iterable[NodeDraft]) -> bool:
     """Tell whether the servers that answer are all the peers that the meta leader counts."""
-    answering = {member.server_name for member in members if isinstance(member.node.jetstream, Seen)}
-    views = filter(None, (meta_view(member.node) for member in members))
-    return any(
-        view.leader in answering
-        and view.size == len(answering)
-        and all(replica.has_name and replica.name in answering for replica in view.replicas)
-        for view in views
-    )
+    answering_names = {member.server_name for member in members if isinstance(member.node.jetstream, Seen)}
+    for member in members:
+        view = meta_view(member.node)
+        if view and view.leader in answering_names and view.size == len(answering_names):
+            followers_answer = all(replica.has_name and replica.name in answering_names for replica in view.replicas)
+            if followers_answer:
+                return True
+    return False
 
 
-def _stored_names(members: list[NodeDraft], addresses: Iterable[str]) -> set[str]:
-    """Return the names of the peers on a disk. It has only their ids, so hosts and similar names are tried."""
-    hosts = [name for each in addresses for name in (split(each)[0], split(each)[0].partition(".")[0])]
-    tried = [*hosts, *(member.server_name for member in members if member.server_name)]
-    by_id = {peer_id(name): name for name in tried}
-    found = (
-        by_id.get(peer) or name_of_peer(peer, tried) for peer in stored_peers(member.node for member in members)[1]
-    )
-    return set(filter(None, found))
+def _stored_peer_names(members: list[NodeDraft], addresses: Iterable[str]) -> set[str]:
+    """Return the names of the meta group's peers according to a disk, as far as they can be guessed.
 
-
-def _has_stored_peers(members: list[NodeDraft], routes: RouteMap) -> bool:
-    """Tell whether the servers that greet are all the peers on a disk, where no server reports the meta group.
-
-    If no server greets, the directories count instead.
+    The disk has only IDs, which are hashes of the names. So the hosts of ``addresses``, the known server names, and
+    names like these are tried.
     """
-    size, peers = stored_peers(member.node for member in members)
-    present = [member for member in members if member.server_id] or members
-    names = [*(member.server_name for member in present), *(name for _, name in routes.expected)]
-    return not _meta_peers(members) and 0 < size <= len(peers) and peers <= {peer_id(name) for name in names if name}
+    guesses: list[str] = []
+    for address in addresses:
+        host, _ = split(address)
+        guesses += (host, _first_label(address))
+    guesses += (member.server_name for member in members if member.server_name)
+    guess_by_id = {peer_id(name): name for name in guesses}
+    _, peer_ids = stored_peers(member.node for member in members)
+    names = (guess_by_id.get(peer) or name_of_peer(peer, guesses) for peer in peer_ids)
+    return {name for name in names if name}
 
 
-def _is_former(address: str, members: Iterable[NodeDraft], routes: RouteMap) -> bool:
-    """Tell whether the nodes that list an address all lack a route to one known node: it was at that address."""
-    listers = {name for name, listed in routes.listed.items() if any(each.address == address for each in listed)}
-    reached = {routes.targets.get(each.address) for name in listers for each in routes.listed[name]}
-    return any(member.node.name not in listers | reached for member in members)
+def _are_all_stored_peers_present(members: list[NodeDraft], routes: RouteMap) -> bool:
+    """Tell whether no server reports the meta group, but each peer that a disk lists for it has answered.
+
+    If no server has answered at all, a directory for each peer is enough.
+    """
+    group_size, peer_ids = stored_peers(member.node for member in members)
+    present_members = [member for member in members if member.server_id] or members
+    present_names = [*(member.server_name for member in present_members), *(name for _, name in routes.expected)]
+    present_ids = {peer_id(name) for name in present_names if name}
+    disk_lists_all_peers = 0 < group_size <= len(peer_ids)
+    return not _meta_peer_names(members) and disk_lists_all_peers and peer_ids <= present_ids
+
+
+def _is_former_address(address: str, members: Iterable[NodeDraft], routes: RouteMap) -> bool:
+    """Tell whether all nodes that list an address lack a route to some known node, which then was at that address."""
+    listing_or_reached: set[str | None] = set()
+    for name, listed_routes in routes.listed.items():
+        if any(route.address == address for route in listed_routes):
+            listing_or_reached.add(name)
+            listing_or_reached.update(routes.targets.get(route.address) for route in listed_routes)
+    return any(member.node.name not in listing_or_reached for member in members)
 
 
 def is_unplaced(member: NodeDraft, routes: RouteMap) -> bool:
-    """Tell whether a node's route address is not known: neither its configuration nor its server told it."""
+    """Tell whether a node may be at any unresolved route address, because its own route address is unknown.
+
+    That is so if no route is known to lead to it, and its route port or its server name is unknown or lost.
+    """
     node = member.node
-    reported = isinstance(node.server, Seen) or (
+    if routes.leads_to(node.name):
+        return False
+    is_port_known = isinstance(node.server, Seen) or (
         isinstance(node.nats_config, Seen)
         and node.nats_config.value.lacking("cluster.listen", "cluster.host", "cluster.port") is None
     )
-    return not routes.leads_to(node.name) and (not reported or member.server_name is None or _has_lost_port(node))
+    return not is_port_known or member.server_name is None or _has_lost_port(node)
 
 
 def _has_lost_port(node: Node) -> bool:
@@ -270,12 +325,12 @@ def _has_lost_port(node: Node) -> bool:
     return was_member or not items_of(node.stream_directories)
 
 
-def _unplaced(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
-    """Return the addresses that did not respond and belong to no node."""
-    placed = {member.node.client_url for member in members}
-    placed |= {_without_domain(address) for address in placed if address is not None}
-    silent = (each for each in answers if each.address and each.server_name is None and _was_tried(each))
-    return [each for each in silent if each.directory is None and each.address not in placed]
+def _unowned_silent_addresses(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
+    """Return the failed attempts to reach client addresses that belong to no node."""
+    owned_addresses = {member.node.client_url for member in members}
+    owned_addresses |= {_without_domain(address) for address in owned_addresses if address is not None}
+    failed = (attempt for attempt in answers if attempt.address and attempt.server_name is None and _was_tried(attempt))
+    return [attempt for attempt in failed if attempt.directory is None and attempt.address not in owned_addresses]
 
 
 def _was_tried(answers: ServerAnswers) -> bool:
@@ -288,110 +343,159 @@ def _without_domain(address: str) -> str:
     return address if is_address(host) else format_address(host.partition(".")[0], port)
 
 
-def _with_silent(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:
-    """Give the addresses that were asked for and are silent to the nodes that nothing else was heard of."""
-    silent = _unplaced(members, answers)
-    unreachable = [at for at, member in enumerate(members) if member.node.client_url is None]
-    if len(silent) == 1 and len(unreachable) == 1:
-        members[unreachable[0]] = replace(members[unreachable[0]], node=_with(members[unreachable[0]].node, silent[0]))
-    elif silent and unreachable:
-        # which address is whose cannot be told: none of them answers
-        why = "; ".join(each.greeting.why for each in silent if isinstance(each.greeting, Missing))
-        for at in unreachable:
-            lost = Missing.of(Reason.NO_CONNECTION, detail=f"none of the given addresses responds: {why}")
-            members[at] = replace(members[at], node=replace(members[at].node, greeting=lost))
+def _with_silent_addresses(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:
+    """Assign the given client addresses that did not respond to the nodes that have no client address.
+
+    If all nodes have an address, and no credentials allow to ask the cluster for its nodes, each such address becomes
+    a further node.
+    """
+    attempts = _unowned_silent_addresses(members, answers)
+    indexes_without_address = [index for index, member in enumerate(members) if member.node.client_url is None]
+    if len(attempts) == 1 and len(indexes_without_address) == 1:
+        index = indexes_without_address[0]
+        members[index] = replace(members[index], node=_with_answers(members[index].node, attempts[0]))
+    elif attempts and indexes_without_address:
+        # it is unknown which address is whose, so each node gets all the failures as its reason
+        reasons = "; ".join(attempt.greeting.why for attempt in attempts if isinstance(attempt.greeting, Missing))
+        no_greeting = Missing.of(Reason.NO_CONNECTION, detail=f"none of the given addresses responds: {reasons}")
+        for index in indexes_without_address:
+            members[index] = replace(members[index], node=replace(members[index].node, greeting=no_greeting))
     elif not scope.credentials:
-        members = [
-            *members,
-            *(NodeDraft(_with(empty_draft(each.address, ("nats",), scope), each), None) for each in silent),
-        ]
+        further_nodes = (_with_answers(empty_draft(attempt.address, ("nats",), scope), attempt) for attempt in attempts)
+        return [*members, *(NodeDraft(node, None) for node in further_nodes)]
     return members
 
 
 def unreachable_addresses(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> tuple[str, ...]:
-    """Say of the addresses that were asked for, are silent and are of no node why they are."""
-    everyone = list(members)
-    if any(member.node.client_url is None for member in everyone):
-        return ()  # they may be of a node that was not heard: it says so
-    return tuple(each.greeting.why for each in _unplaced(everyone, answers) if isinstance(each.greeting, Missing))
+    """Return the reason for each given address that did not respond, and that belongs to no node."""
+    all_members = list(members)
+    if any(member.node.client_url is None for member in all_members):
+        return ()  # they may belong to a node without an address, whose evidence has these reasons already
+    attempts = _unowned_silent_addresses(all_members, answers)
+    return tuple(attempt.greeting.why for attempt in attempts if isinstance(attempt.greeting, Missing))
 
 
-def _take(members: list[NodeDraft], answered: ServerAnswers, name: str) -> bool:
-    """Give the answers to the node whose server it is; tell whether there is one."""
-    server_id = answered.server_id
-    same_server = [i for i, member in enumerate(members) if member.server_id == server_id]
-    same_name = [i for i, member in enumerate(members) if member.server_name == name and member.server_id is None]
-    same_directory = [
-        i
-        for i, member in enumerate(members)
-        if answered.directory is not None and member.directory == answered.directory and member.server_id is None
-    ]
-    agreed = [i for i in same_name if i in same_directory]
-    # a node without a server name has none to recognise it by: its address is all there is
-    unnamed = [i for i in same_directory if members[i].server_name is None]
-    chosen = same_server or agreed or (same_name if len(same_name) == 1 else unnamed or same_name)
-    if chosen:
-        at = chosen[0]
-        member = members[at]
-        members[at] = replace(member, node=_with(member.node, answered), server_id=server_id)
-    return bool(chosen)
+def _assign_to_known_node(members: list[NodeDraft], answered: ServerAnswers, name: str) -> bool:
+    """Add the answers of the server ``name`` to its node in ``members``, and tell whether there is such a node."""
+    candidates = _indexes_of_matching_nodes(members, answered, name)
+    if not candidates:
+        return False
+    index = candidates[0]
+    node = _with_answers(members[index].node, answered)
+    members[index] = replace(members[index], node=node, server_id=answered.server_id)
+    return True
 
 
-def _place_left(
-    members: list[NodeDraft], left: list[tuple[ServerAnswers, str]], asked: frozenset[str], scope: Scope
+def _indexes_of_matching_nodes(members: list[NodeDraft], answered: ServerAnswers, name: str) -> list[int]:
+    """Return the positions of the nodes that best match the server ``name``; empty if none matches.
+
+    The best match has the server's ID. Of the nodes without a server yet, one with its name and its directory comes
+    next, then the only one with its name, then one with its directory and no name, and then any with its name.
+    """
+    same_server = [index for index, member in enumerate(members) if member.server_id == answered.server_id]
+    if same_server:
+        return same_server
+    without_server = {index: member for index, member in enumerate(members) if member.server_id is None}
+    same_name = [index for index, member in without_server.items() if member.server_name == name]
+    same_directory = []
+    if answered.directory is not None:
+        same_directory = [index for index, member in without_server.items() if member.directory == answered.directory]
+    same_name_and_directory = [index for index in same_name if index in same_directory]
+    if same_name_and_directory:
+        return same_name_and_directory
+    if len(same_name) == 1:
+        return same_name
+    # a node without a server name can only be recognised by the address in its directory
+    nameless_in_directory = [index for index in same_directory if members[index].server_name is None]
+    return nameless_in_directory or same_name
+
+
+def _assign_unmatched_servers(
+    members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str], scope: Scope
 ) -> None:
-    """Give the servers that no file names to the directories that could not be read; the others are further nodes.
+    """Assign the servers that no nats.config names to a directory, or else append them to ``members`` as further nodes.
 
-    ``asked`` are the directories whose servers did not answer at their own address.
+    A directory is matched by its ports and routes, then by its name or its store, and last by elimination.
+    ``silent_directories`` are those whose own address did not answer, so that none of these servers is theirs.
     """
-    rest = []
-    _place_by_settings(members, left, asked)
-    for answered, name in left:
-        if _take(members, answered, name):
-            continue  # another address of a server that was placed meanwhile
-        own = [
-            at
-            for at, member in enumerate(members)
-            if (_is_unread(member, asked) and member.node.name == name) or _is_renamed(member, answered)
-        ]
-        if own:
-            _give(members, own[0], answered, name)
+    _assign_by_settings(members, servers, silent_directories)
+    remaining_servers = _assign_by_name_or_store(members, servers, silent_directories)
+    last_directory = _only_possible_directory(members, remaining_servers, silent_directories)
+    for answered, name in remaining_servers:
+        if _assign_to_known_node(members, answered, name):
+            continue  # another address of a server that was assigned meanwhile
+        if last_directory is not None:
+            _assign_server(members, last_directory, answered, name)
         else:
-            rest.append((answered, name))
-    unread = [at for at, member in enumerate(members) if _is_unread(member, asked)]
-    is_certain = len(unread) == len({answered.server_id for answered, _ in rest}) == 1
-    if is_certain:
-        # a directory or a host with the name of another peer is that peer's
-        label = members[unread[0]].node.name.partition(".")[0]
-        is_certain = label == rest[0][1] or peer_id(label) not in stored_peers(each.node for each in members)[1]
-    for answered, name in rest:
-        if _take(members, answered, name):
-            continue
-        if is_certain:
-            _give(members, unread[0], answered, name)
-            continue
-        taken = {member.node.name for member in members}
-        at = next((each.address for each, _ in rest if each.server_id == answered.server_id and each.address), "")
-        label = name if name not in taken else f"{name} at {at or answered.server_id}"
-        node = _with(empty_draft(label, ("nats",), scope), answered)
-        members.append(NodeDraft(node, name, server_id=answered.server_id))
+            label = _unique_label(members, answered, name, remaining_servers)
+            node = _with_answers(empty_draft(label, ("nats",), scope), answered)
+            members.append(NodeDraft(node, name, server_id=answered.server_id))
 
 
-def _place_by_settings(members: list[NodeDraft], left: list[tuple[ServerAnswers, str]], asked: frozenset[str]) -> None:
-    """Give servers to the directories whose nats.config has their ports and routes, though not their names.
+def _assign_by_name_or_store(
+    members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str]
+) -> list[_NamedAnswers]:
+    """Assign each server to the directory that has its name, or whose store it uses. Return the remaining servers."""
+    remaining_servers = []
+    for answered, name in servers:
+        if _assign_to_known_node(members, answered, name):
+            continue  # another address of a server that was assigned meanwhile
+        for index, member in enumerate(members):
+            is_named_alike = _is_unidentified_directory(member, silent_directories) and member.node.name == name
+            if is_named_alike or _is_renamed(member, answered):
+                _assign_server(members, index, answered, name)
+                break
+        else:
+            remaining_servers.append(_NamedAnswers(answered, name))
+    return remaining_servers
 
-    Only where a directory fits one server and that server no other directory.
+
+def _only_possible_directory(
+    members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str]
+) -> int | None:
+    """Return the position of the only directory without a server, if just one server is left too; else ``None``."""
+    indexes = [index for index, member in enumerate(members) if _is_unidentified_directory(member, silent_directories)]
+    server_ids = {server.answers.server_id for server in servers}
+    if len(indexes) != 1 or len(server_ids) != 1:
+        return None
+    index = indexes[0]
+    label, _, _ = members[index].node.name.partition(".")
+    if label == servers[0].server_name:
+        return index
+    # a directory or a host with the name of another peer is that peer's
+    _, peer_ids = stored_peers(member.node for member in members)
+    return None if peer_id(label) in peer_ids else index
+
+
+def _unique_label(members: list[NodeDraft], answered: ServerAnswers, name: str, servers: list[_NamedAnswers]) -> str:
+    """Return the name for a further node: that of its server, followed by its address or ID if the name is taken."""
+    if all(member.node.name != name for member in members):
+        return name
+    addresses = (other.address for other, _ in servers if other.server_id == answered.server_id and other.address)
+    place = next(addresses, answered.server_id)
+    return f"{name} at {place}"
+
+
+def _assign_by_settings(
+    members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str]
+) -> None:
+    """Assign servers to the directories whose nats.config has their ports and routes, but no usable server name.
+
+    A pair is only formed if the directory fits no other server, and the server no other directory.
     """
-    servers = {answered.server_id: (answered, name) for answered, name in reversed(left)}
-    fitting = {
-        at: [server for server, (answered, _) in servers.items() if _has_settings_of(member, answered)]
-        for at, member in enumerate(members)
-        if _is_unread(member, asked)
-    }
-    fits = Counter(server for found in fitting.values() for server in found)
-    for at, found in fitting.items():
-        if len(found) == 1 and fits[found[0]] == 1:
-            _give(members, at, *servers[found[0]])
+    # reversed, so that of several answers of one server the first is kept
+    server_by_id = {server.answers.server_id: server for server in reversed(servers)}
+    fitting_ids_by_index = {}
+    for index, member in enumerate(members):
+        if _is_unidentified_directory(member, silent_directories):
+            fitting_ids_by_index[index] = [
+                server_id for server_id, server in server_by_id.items() if _has_settings_of(member, server.answers)
+            ]
+    directories_per_server = Counter(chain.from_iterable(fitting_ids_by_index.values()))
+    for index, server_ids in fitting_ids_by_index.items():
+        if len(server_ids) == 1 and directories_per_server[server_ids[0]] == 1:
+            answered, name = server_by_id[server_ids[0]]
+            _assign_server(members, index, answered, name)
 
 
 def _has_settings_of(member: NodeDraft, answered: ServerAnswers) -> bool:
@@ -400,40 +504,46 @@ def _has_settings_of(member: NodeDraft, answered: ServerAnswers) -> bool:
         return False
     config = member.node.nats_config.value
     server = answered.server.value
-    cluster = config.cluster
+    block = config.cluster
+    if block is None or config.lacking("cluster.routes") is not None:
+        return False  # without known routes, the file does not identify a server
+    configured_routes = {(route.host, route.port) for route in block.routes}
+    running_routes = {route_address(url) for url in server.cluster_routes}
+    # a port that only one side has does not contradict
+    route_port_fits = block.listen is None or block.listen.port == server.cluster_port
     websocket = server.listener(Port.WEBSOCKET)
-    if cluster is None or config.lacking("cluster.routes") is not None:
-        return False
-    routes = {(route.host, route.port) for route in cluster.routes}
-    return (
-        routes == {route_address(url) for url in server.cluster_routes}
-        and (cluster.listen is None or cluster.listen.port == server.cluster_port)
-        and (config.websocket is None or websocket is None or config.websocket.port == websocket.number)
-    )
+    websocket_port_fits = config.websocket is None or websocket is None or config.websocket.port == websocket.number
+    return configured_routes == running_routes and route_port_fits and websocket_port_fits
 
 
 def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple[str, ...]]:
-    """Leave out directories of which the server is one of the nodes, but not known to be which; say so of each.
+    """Drop the directories that must belong to one of the answering servers, but could not be matched to it.
 
-    That is certain where the servers that answer are all the peers that the meta group has.
+    They would count a node twice. That is certain only if all peers of the meta group answer. Return the remaining
+    nodes, and a message for each dropped directory.
     """
-    doubles = [
-        member
-        for member in members
-        if _is_unread(member) and member.node.client_url is None and isinstance(member.node.nats_config, Seen)
-    ]
-    if not doubles or not _is_complete(members):
+    duplicates = []
+    for member in members:
+        has_parsed_config = isinstance(member.node.nats_config, Seen)
+        if _is_unidentified_directory(member) and member.node.client_url is None and has_parsed_config:
+            duplicates.append(member)
+    if not duplicates or not _do_all_peers_answer(members):
         return members, ()
-    return [member for member in members if member not in doubles], tuple(
-        f"{member.node.name} was skipped because its server is unknown: {member.node.nats_config.value.unresolved.why}"
-        for member in doubles
-        if isinstance(member.node.nats_config, Seen)
+    messages = tuple(
+        f"{member.node.name} was skipped because its server is unknown: {member.node.nats_config.get().unresolved.why}"
+        for member in duplicates
     )
+    return [member for member in members if member not in duplicates], messages
 
 
 def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
-    """Tell whether a server runs with the store of a directory whose nats.config has another name for it by now."""
-    if member.server_id is not None or member.directory is None or member.directory != answered.directory:
+    """Tell whether the server at a directory's address is its own, although nats.config has another server name.
+
+    It is if it uses the directory's store. If the server does not report its store, the node must run, or at least have
+    a host of its own and not be known to be stopped.
+    """
+    answered_for_directory = member.directory is not None and member.directory == answered.directory
+    if member.server_id is not None or not answered_for_directory:
         return False
     if isinstance(answered.jetstream, Missing):
         instance = member.node.instance
@@ -445,81 +555,92 @@ def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
 
 
 def _is_path_of(used: str, path: str) -> bool:
-    """Compare the store that a server reports with a path; a relative one belongs to a working directory not known."""
+    """Tell whether the store that a server reports as ``used`` is ``path``. A relative one must match its end."""
     return bool(used) and (used == path or (not used.startswith("/") and path.endswith(f"/{used.removeprefix('./')}")))
 
 
-def _give(members: list[NodeDraft], at: int, answered: ServerAnswers, name: str) -> None:
-    member = members[at]
-    node = _with(member.node, answered)
-    has_name = name != answered.server_id
-    if has_name and node.name == member.server_name and all(name != each.node.name for each in members):
+def _assign_server(members: list[NodeDraft], index: int, answered: ServerAnswers, name: str) -> None:
+    """Assign the server ``name`` to the node at ``index``, although its nats.config does not have that name."""
+    member = members[index]
+    node = _with_answers(member.node, answered)
+    has_real_name = name != answered.server_id
+    is_named_by_file = node.name == member.server_name
+    if has_real_name and is_named_by_file and all(name != other.node.name for other in members):
         node = replace(node, name=name)  # until the next start the node has the name that it runs with
-    members[at] = replace(member, node=node, server_name=name, server_id=answered.server_id)
+    members[index] = replace(member, node=node, server_name=name, server_id=answered.server_id)
 
 
-def _is_unread(member: NodeDraft, asked: frozenset[str] = frozenset()) -> bool:
-    """Tell whether it is a directory that does not tell its server's name, and has no server yet."""
+def _is_unidentified_directory(member: NodeDraft, excluded: frozenset[str] = frozenset()) -> bool:
+    """Tell whether a node is a directory, not among ``excluded``, that has neither a server nor a known server_name."""
     config = member.node.nats_config
-    tells = isinstance(config, Seen) and config.value.lacking("server_name") is None
-    return member.directory not in {None, *asked} and member.server_id is None and not tells
+    is_name_known = isinstance(config, Seen) and config.value.lacking("server_name") is None
+    return member.directory not in {None, *excluded} and member.server_id is None and not is_name_known
 
 
-def _place_failed(members: list[NodeDraft], answered: ServerAnswers) -> None:
-    for at, member in enumerate(members):
-        if answered.directory is not None and member.directory == answered.directory:
+def _assign_failed_attempt(members: list[NodeDraft], attempt: ServerAnswers) -> None:
+    """Record a failed connection on the node of its directory, unless that node's server has answered elsewhere."""
+    for index, member in enumerate(members):
+        if attempt.directory is not None and member.directory == attempt.directory:
             if member.server_id is None:
-                members[at] = replace(member, node=_with(member.node, answered))
+                members[index] = replace(member, node=_with_answers(member.node, attempt))
             return
 
 
-def _with(node: Node, answered: ServerAnswers) -> Node:
-    """Take over what was answered, and keep what another address of the same server already gave."""
-    changes = {
-        name: getattr(answered, name)
-        for name in ("greeting", *SYSTEM_ANSWERS, "ping")
-        if getattr(answered, name) != NOT_ASKED and not isinstance(getattr(node, name), Seen)
-    }
-    if isinstance(answered.routes, Seen) and (isinstance(node.routes, Missing) or node.routes.is_inferred):
+def _with_answers(node: Node, answered: ServerAnswers) -> Node:
+    """Return a node with the answers of its server. What another address of that server has given already is kept."""
+    changes = {}
+    for kind in ("greeting", *SYSTEM_ANSWERS, "ping"):
+        answer = getattr(answered, kind)
+        if answer != NOT_ASKED and not isinstance(getattr(node, kind), Seen):
+            changes[kind] = answer
+    lacks_reported_routes = isinstance(node.routes, Missing) or node.routes.is_inferred
+    if isinstance(answered.routes, Seen) and lacks_reported_routes:
         # responses to a ping show only that a route exists
         changes["routes"] = replace(answered.routes, is_inferred=isinstance(answered.ping, Seen))
     changes["certificates"] = Seen((*items_of(node.certificates), *answered.certificates), "")
     known_from = node.known_from
     if answered.server_name is not None and "nats" not in known_from:
         known_from = (*known_from, "nats")
-    url = node.client_url or answered.address or None
-    return replace(node, known_from=known_from, client_url=url, **changes)
+    client_url = node.client_url or answered.address or None
+    return replace(node, known_from=known_from, client_url=client_url, **changes)
 
 
-def _from_routes(members: list[NodeDraft], unreachable: frozenset[str], foreign: frozenset[str], scope: Scope) -> None:
-    """Add the servers that others have routes to, though nothing answered for them.
+def _add_routed_servers(
+    members: list[NodeDraft], unreachable: frozenset[str], foreign: frozenset[str], scope: Scope
+) -> None:
+    """Append to ``members`` the servers that have not answered, but to which another server has a route.
 
-    A host that is gone is in routes for minutes, and its directory cannot be read: who is silent may be one of those.
+    A host that is gone stays in the routes for minutes, and its directory cannot be read. So if there are enough
+    unread directories, the ``unreachable`` servers are taken to be theirs, and are not added a second time.
     """
-    names = {member.server_name for member in members}
-    ids = {*foreign, *(member.server_id for member in members)}
-    unread = [member for member in members if member.directory and not member.server_name and not member.server_id]
-    lost = unreachable - names
-    if len(lost) <= len(unread):
-        names |= lost
-    if len(lost) == len(unread) == 1:
-        # findings about replicas name the server, and the operator can have called its directory otherwise
-        (name,) = lost
-        named = replace(unread[0].node, server_name=Seen(name, "ROUTEZ"))
-        members[members.index(unread[0])] = replace(unread[0], node=named)
+    accounted_names = {member.server_name for member in members}
+    accounted_ids = {*foreign, *(member.server_id for member in members)}
+    unread_members = [
+        member for member in members if member.directory and not member.server_name and not member.server_id
+    ]
+    lost_servers = unreachable - accounted_names
+    if len(lost_servers) <= len(unread_members):
+        accounted_names |= lost_servers
+    if len(lost_servers) == len(unread_members) == 1:
+        # findings about replicas name the server, and the operator can have given its directory another name
+        (server_name,) = lost_servers
+        (unread_member,) = unread_members
+        node = replace(unread_member.node, server_name=Seen(server_name, "ROUTEZ"))
+        members[members.index(unread_member)] = replace(unread_member, node=node)
     for member in list(members):
         for route in items_of(member.node.routes):
-            if route.remote_name and route.remote_name not in names and route.remote_id not in ids:
-                names.add(route.remote_name)
-                members.append(_expected(route.remote_name, ("nats",), scope))
+            is_accounted_for = route.remote_name in accounted_names or route.remote_id in accounted_ids
+            if route.remote_name and not is_accounted_for:
+                accounted_names.add(route.remote_name)
+                members.append(_expected_node(route.remote_name, ("nats",), scope))
 
 
-def _expected(name: str, known_from: tuple[str, ...], scope: Scope) -> NodeDraft:
+def _expected_node(name: str, known_from: tuple[str, ...], scope: Scope) -> NodeDraft:
     return NodeDraft(empty_draft(name, known_from, scope), name if "nats" in known_from else None)
 
 
-def _meta_peers(members: Iterable[NodeDraft]) -> set[str]:
-    """Return the names that meta groups list: of nodes, and of what may be ghosts."""
+def _meta_peer_names(members: Iterable[NodeDraft]) -> set[str]:
+    """Return the names of the peers that any server reports for the meta group. Some may be stale peers."""
     names: set[str] = set()
     for member in members:
         jetstream = member.node.jetstream

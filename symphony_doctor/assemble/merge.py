@@ -10,12 +10,13 @@
 - streams: the server, else the directories, the log of the meta group and the listings of accounts;
 - hosts and ports of its clients: see ``listeners``;
 - TLS of routes, certificates: see ``certificates``;
-- up or down: see ``running``.
+- up or down: see ``server_state``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from itertools import chain
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -54,63 +55,81 @@ def merge_nodes(
     scope: Scope,
     listings: Iterable[StreamListing] = (),
 ) -> tuple[Node, ...]:
-    """Return the nodes, sorted by name, with everything that is merged from several sources.
+    """Complete each node with the values that several sources can supply, and return the nodes sorted by name.
 
-    ``unreachable`` are the names of servers that did not answer by way of those that have a route to them.
+    ``probes`` and ``shown`` are the greeting and the certificate at each route address. ``pack`` has the account JWTs
+    that a resolver has sent. ``unreachable`` are the names of servers that did not answer through their peers' routes.
     """
-    everyone = list(members)
-    nodes = [member.node for member in everyone]
-    server_names = {member.node.name: member.server_name for member in everyone}
-    targets = _targets(everyone, routes)
-    routed = {route.remote_name for node in nodes if isinstance(node.routes, Seen) for route in node.routes.value}
-    heard = routed.difference(unreachable, fading_servers(nodes))
-    nobody_asked = not any(isinstance(node.routes, Seen) for node in nodes)
-    answering_any = any(isinstance(each, Seen) for node in nodes for each in (node.greeting, node.server))
-    answering_any |= any(isinstance(each, Seen) for each in probes.values())
-    believed = []
-    held = NodeData(nodes, listings)
+    all_members = list(members)
+    nodes = [member.node for member in all_members]
+    server_names = {member.node.name: member.server_name for member in all_members}
+    nodes_by_address = _nodes_by_address(all_members, routes)
+    open_routes = chain.from_iterable(node.routes.value for node in nodes if isinstance(node.routes, Seen))
+    routed_servers = {route.remote_name for route in open_routes}
+    servers_with_working_route = routed_servers.difference(unreachable, fading_servers(nodes))
+    are_routes_unknown = not any(isinstance(node.routes, Seen) for node in nodes)
+    does_any_server_answer = _does_any_server_answer(nodes, probes.values())
+    node_data = NodeData(nodes, listings)
+    merged_nodes = []
     for node in nodes:
-        there = [address for address, names in targets.items() if names == (node.name,) and address in probes]
-        route_probes = [probes[address] for address in there]
+        # only an address that is certainly this node's says something about it
+        addresses = [
+            address for address, names in nodes_by_address.items() if names == (node.name,) and address in probes
+        ]
+        route_probes = [probes[address] for address in addresses]
         running = still_loading(node) or server_state_of(
             node,
             server_names[node.name],
-            routed,
-            heard,
+            routed_servers,
+            servers_with_working_route,
             route_probes,
-            nobody_asked=nobody_asked,
-            answering_any=answering_any,
+            are_routes_unknown=are_routes_unknown,
+            does_any_server_answer=does_any_server_answer,
             scope=scope,
         )
-        encrypted = route_tls(node, route_probes)
-        believed.append(
-            replace(
-                _merged(node, running, routes, pack, held, _identity(node, route_probes)),
-                configured_routes=_configured_routes(node, routes, targets, probes, shown),
-                route_tls=encrypted,
-                certificates=certificates(node, encrypted, [(address, shown[address]) for address in there]),
-            )
+        has_route_tls = route_tls(node, route_probes)
+        merged_node = replace(
+            _with_merged_evidence(node, running, routes, pack, node_data, _identity(node, route_probes)),
+            configured_routes=_configured_routes(node, routes, nodes_by_address, probes, shown),
+            route_tls=has_route_tls,
+            certificates=certificates(node, has_route_tls, [(address, shown[address]) for address in addresses]),
         )
-    return tuple(sorted(believed, key=lambda node: node.name))
+        merged_nodes.append(merged_node)
+    return tuple(sorted(merged_nodes, key=lambda node: node.name))
 
 
-def _targets(members: list[NodeDraft], routes: RouteMap) -> dict[str, tuple[str, ...]]:
-    """Return the nodes at each address, those that are only expected there included."""
-    targets: dict[str, tuple[str, ...]] = {address: (name,) for address, name in routes.targets.items()}
-    targets |= routes.shared
-    answering = {name for _, name in routes.expected if name is not None}
-    unplaced = tuple(
-        member.node.name for member in members if member.node.name not in answering and is_unplaced(member, routes)
+def _does_any_server_answer(nodes: list[Node], route_probes: Iterable[Evidence[RouteGreeting]]) -> bool:
+    if any(isinstance(node.greeting, Seen) or isinstance(node.server, Seen) for node in nodes):
+        return True
+    return any(isinstance(probe, Seen) for probe in route_probes)
+
+
+def _nodes_by_address(members: list[NodeDraft], routes: RouteMap) -> dict[str, tuple[str, ...]]:
+    """Return the names of the nodes that may be at each route address.
+
+    At an address where a node is expected but has not answered, that is the node named like the address or its host.
+    Without one, it may be any node whose own address is unknown.
+    """
+    nodes_by_address: dict[str, tuple[str, ...]] = {address: (name,) for address, name in routes.targets.items()}
+    nodes_by_address |= routes.shared
+    answering_names = {name for _, name in routes.expected if name is not None}
+    unplaced_names = tuple(
+        member.node.name
+        for member in members
+        if member.node.name not in answering_names and is_unplaced(member, routes)
     )
-    for address, name in routes.expected:
-        own = tuple(
-            each for each in unplaced if each in {address, split(address)[0], split(address)[0].partition(".")[0]}
-        )
-        targets[address] = (name,) if name is not None else own or unplaced
-    return targets
+    for address, answering_name in routes.expected:
+        if answering_name is not None:
+            nodes_by_address[address] = (answering_name,)
+        else:
+            host, _ = split(address)
+            short_host, _, _ = host.partition(".")
+            named_like_address = tuple(name for name in unplaced_names if name in {address, host, short_host})
+            nodes_by_address[address] = named_like_address or unplaced_names
+    return nodes_by_address
 
 
-def _merged(
+def _with_merged_evidence(
     node: Node,
     running: Evidence[Running],
     routes: RouteMap,
@@ -118,6 +137,10 @@ def _merged(
     node_data: NodeData,
     identity: Evidence[_Identity],
 ) -> Node:
+    """Fill in the names, identity, accounts, streams, ports and version of a node, each from its most trusted source.
+
+    For a node that is down, all failed queries first get that as their one reason.
+    """
     if isinstance(running, Seen) and not running.value.up:
         node = without_server_answers(node, running.value)
     name = _server_name(node, identity)
@@ -140,14 +163,16 @@ def _merged(
 
 def _identity(node: Node, probes: Iterable[Evidence[RouteGreeting]]) -> Evidence[_Identity]:
     """Return the names that a server reports of itself, in whichever way it was reached."""
-    for each in (node.server, node.greeting, node.ping, *probes):
-        if isinstance(each, Seen) and (identity := each.value).server_name:
-            cluster = identity.cluster_name if isinstance(identity, Server | Ping) else identity.cluster
-            return Seen(_Identity(identity.server_name, cluster), each.where)
+    for report in (node.server, node.greeting, node.ping, *probes):
+        if isinstance(report, Seen) and report.value.server_name:
+            reported = report.value
+            cluster_name = reported.cluster_name if isinstance(reported, Server | Ping) else reported.cluster
+            return Seen(_Identity(reported.server_name, cluster_name), report.where)
     return NOT_ASKED
 
 
 def _server_name(node: Node, identity: Evidence[_Identity]) -> Evidence[str]:
+    """Return a node's server name from its server, else from nats.config, its log, or the routes of its peers."""
     if isinstance(identity, Seen):
         return Seen(identity.value.server_name, identity.where)
     if isinstance(node.nats_config, Seen) and node.nats_config.value.server_name:
@@ -161,6 +186,7 @@ def _server_name(node: Node, identity: Evidence[_Identity]) -> Evidence[str]:
 
 
 def _cluster_name(node: Node, identity: Evidence[_Identity]) -> Evidence[str]:
+    """Return a node's cluster name from its server, else from nats.config, or the reason why it has none."""
     if isinstance(identity, Seen) and identity.value.cluster_name:
         return Seen(identity.value.cluster_name, identity.where)
     config = node.nats_config
@@ -183,32 +209,39 @@ def _version(node: Node) -> Evidence[str]:
 
 
 def _operator(node: Node) -> Evidence[OperatorIdentity]:
+    """Return the operators that a node trusts: those of its running server, else the valid JWTs in nats.config.
+
+    If the file has only invalid JWTs, the reason quotes the flaw of the first.
+    """
     if isinstance(node.server, Seen) and node.server.value.operator_keys:
         server = node.server.value
         return Seen(OperatorIdentity(server.operator_keys, server.operators), "VARZ")
-    if isinstance(node.nats_config, Seen):
-        located = [each for each in node.nats_config.value.operators if isinstance(each.value, Token)]
-        tokens = tuple(each.value for each in located if isinstance(each.value, Token))
-        if tokens:
-            return Seen(OperatorIdentity(tuple(token.subject for token in tokens), tokens), located[0].where)
-        if node.nats_config.value.operators:
-            first = node.nats_config.value.operators[0]
-            why = f"{first.value.reason}: {first.value.detail}" if isinstance(first.value, Flaw) else "no operator JWT"
-            unread = Missing.of(Reason.INVALID, first.where, f"cannot read the operator in nats.config: {why}")
-            return better_reason(node.server, unread)
-    return better_reason(node.server, missing_from_config(node, "operator"))
+    entries = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
+    if not entries:
+        return better_reason(node.server, missing_from_config(node, "operator"))
+    tokens = tuple(entry.value for entry in entries if isinstance(entry.value, Token))
+    if tokens:
+        where = next(entry.where for entry in entries if isinstance(entry.value, Token))
+        return Seen(OperatorIdentity(tuple(token.subject for token in tokens), tokens), where)
+    first = entries[0]
+    why = f"{first.value.reason}: {first.value.detail}" if isinstance(first.value, Flaw) else "no operator JWT"
+    invalid = Missing.of(Reason.INVALID, first.where, f"cannot read the operator in nats.config: {why}")
+    return better_reason(node.server, invalid)
 
 
 def _system_account(node: Node) -> Evidence[str]:
+    """Return the system account of the running server, else that of nats.config, else that of the operator's JWT."""
     if isinstance(node.server, Seen) and node.server.value.system_account:
         return Seen(node.server.value.system_account, "VARZ")
     if isinstance(node.nats_config, Seen):
         config = node.nats_config.value
         if config.system_account:
             return Seen(config.system_account.value, config.system_account.where)
-        for each in config.operators if config.lacking("system_account") is None else ():
-            if isinstance(each.value, Token) and each.value.system_account:
-                return Seen(each.value.system_account, each.where)
+        is_certainly_unset = config.lacking("system_account") is None
+        if is_certainly_unset:
+            for operator in config.operators:
+                if isinstance(operator.value, Token) and operator.value.system_account:
+                    return Seen(operator.value.system_account, operator.where)
     return better_reason(node.server, missing_from_config(node, "system_account"))
 
 
@@ -220,9 +253,13 @@ def _preload(node: Node) -> Evidence[tuple[Preloaded, ...]]:
 
 
 def _jetstream_enabled(node: Node) -> Evidence[bool]:
+    """Return whether a node has JetStream. It is off if either nats.config or the running server says so.
+
+    The file cannot turn it off if the doctor cannot resolve that setting, or if an option of the command line sets it.
+    """
     config = node.nats_config
-    unknown = config.value.lacking("jetstream.enabled") if isinstance(config, Seen) else None
-    if isinstance(config, Seen) and unknown is None and option_for(node, "jetstream.enabled") is None:
+    why_unresolved = config.value.lacking("jetstream.enabled") if isinstance(config, Seen) else None
+    if isinstance(config, Seen) and why_unresolved is None and option_for(node, "jetstream.enabled") is None:
         block = config.value.jetstream
         if block is None:
             return Seen(value=False, where=config.where)
@@ -232,8 +269,9 @@ def _jetstream_enabled(node: Node) -> Evidence[bool]:
         return Seen(node.jetstream.value.enabled, "JSZ")
     if isinstance(node.greeting, Seen):
         return Seen(node.greeting.value.jetstream, node.greeting.where)
-    if unknown is not None:
-        return unknown
+    # no server has answered, and the file does not turn it off
+    if why_unresolved is not None:
+        return why_unresolved
     if isinstance(config, Seen):
         return Seen(value=True, where=config.where)
     return better_reason(node.greeting, missing_from_config(node, "jetstream.enabled"))
@@ -242,25 +280,29 @@ def _jetstream_enabled(node: Node) -> Evidence[bool]:
 def _configured_routes(
     node: Node,
     routes: RouteMap,
-    targets: Mapping[str, tuple[str, ...]],
-    probes: Mapping[str, Evidence[RouteGreeting]],
-    shown: Mapping[str, Evidence[Certificate]],
+    nodes_by_address: Mapping[str, tuple[str, ...]],
+    greeting_by_address: Mapping[str, Evidence[RouteGreeting]],
+    certificate_by_address: Mapping[str, Evidence[Certificate]],
 ) -> Evidence[tuple[ConfiguredRoute, ...]]:
+    """Return a node's configured routes, each with the nodes, the greeting and the certificate at its address.
+
+    If neither nats.config nor the server shows the routes, return the reason.
+    """
     listed = routes.listed.get(node.name)
     if listed is None:
         return better_reason(node.server, missing_from_config(node, "cluster.routes"))
     where = node.nats_config.where if isinstance(node.nats_config, Seen) else "VARZ"
-    found = tuple(
+    configured = tuple(
         ConfiguredRoute(
-            each.address,
-            each.where,
-            targets.get(each.address, ()),
-            probes.get(each.address, NOT_ASKED),
-            shown.get(each.address, NOT_ASKED),
+            route.address,
+            route.where,
+            nodes_by_address.get(route.address, ()),
+            greeting_by_address.get(route.address, NOT_ASKED),
+            certificate_by_address.get(route.address, NOT_ASKED),
         )
-        for each in listed
+        for route in listed
     )
-    return Seen(found, where)
+    return Seen(configured, where)
 
 
 def _accounts(node: Node, node_data: NodeData) -> Evidence[frozenset[str]]:
@@ -273,27 +315,23 @@ def _accounts(node: Node, node_data: NodeData) -> Evidence[frozenset[str]]:
 
 
 def _account_claims(node: Node, pack: Evidence[tuple[Token, ...]] | None) -> Evidence[tuple[Account, ...]]:
+    """Return the accounts of a node with their JWTs, from the valid files of its resolver.
+
+    Without the files, the server lists only the keys of its accounts. Their JWTs then come from ``pack``, which has
+    those that any resolver has sent.
+    """
     files = node.account_files
     if isinstance(files, Seen):
-        return Seen(
-            tuple(
-                Account(file.account, file.token.name, file.token, files.where, file.name)
-                for file in files.value
-                if isinstance(file.token, Token)
-            ),
-            files.where,
-            files.lacking,
+        accounts = tuple(
+            Account(file.account, file.token.name, file.token, files.where, file.name)
+            for file in files.value
+            if isinstance(file.token, Token)
         )
-    held = node.resolver_accounts
-    if isinstance(held, Seen) and isinstance(pack, Seen):
-        return Seen(
-            tuple(
-                Account(token.subject, token.name, token, pack.where)
-                for token in pack.value
-                if token.subject in held.value
-            ),
-            pack.where,
-        )
-    if isinstance(held, Seen) and isinstance(pack, Missing):
+        return Seen(accounts, files.where, files.lacking)
+    listed_keys = node.resolver_accounts
+    if not isinstance(listed_keys, Seen) or pack is None:
+        return better_reason(listed_keys, files)
+    if isinstance(pack, Missing):
         return pack
-    return better_reason(held, files)
+    tokens = (token for token in pack.value if token.subject in listed_keys.value)
+    return Seen(tuple(Account(token.subject, token.name, token, pack.where) for token in tokens), pack.where)

@@ -9,7 +9,7 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, Stat
 
 
 def missing_from_config(node: Node, key: str) -> Missing:
-    """Say why nats.config does not tell: the keys are absent or unknown, or the file could not be read."""
+    """Return why nats.config gives no value for ``key``: it is absent or unresolved, or the file could not be read."""
     config = node.nats_config
     if isinstance(config, Seen):
         return config.value.lacking(key) or Missing.of(Reason.LACKS, config.where, key, "nats.config")
@@ -22,7 +22,10 @@ def as_unknown(missing: Missing) -> Missing:
 
 
 def better_reason(live: Evidence[object], files: Missing) -> Missing:
-    """Choose the reason that helps most: what was tried and failed before what was not asked for."""
+    """Return the more helpful reason why neither the server (``live``) nor the ``files`` gave a value.
+
+    A read that failed says more than one that was not asked for. If neither was asked for, both reasons are joined.
+    """
     if not isinstance(live, Missing) or files.state is not State.NOT_ASKED:
         return files
     if live.state is not State.NOT_ASKED:

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from symphony_doctor.assemble.missing_reasons import better_reason
 from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.cluster import HeldStream, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.jetstream import MetaStore, StreamDirectory, StreamListing, StreamState
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Running
 
 
 class NodeData:
-    """What follows from files: of nodes that hold the same it is one value."""
+    """The streams and accounts that follow from the nodes' files. Nodes with the same files share one value."""
 
     def __init__(self, nodes: Iterable[Node], listings: Iterable[StreamListing]) -> None:
         # the log of a node that is down is out of date
         metas = (
             node.store.value.meta for node in nodes if isinstance(node.store, Seen) and isinstance(node.greeting, Seen)
         )
-        read = [each for each in metas if isinstance(each, Seen) and _has_configs(each.value)]
-        self.meta = max(read, key=lambda each: each.value.index, default=None)
+        usable_metas = [meta for meta in metas if isinstance(meta, Seen) and _has_configs(meta.value)]
+        self.meta = max(usable_metas, key=lambda meta: meta.value.index, default=None)
         """the newest state of the meta group, if it has the configurations of the streams"""
         self.listings = tuple(listings)
         self._streams: dict[int, tuple[HeldStream, ...]] = {}
@@ -32,65 +34,87 @@ class NodeData:
         """Return the streams whose configuration could be read."""
         if id(directories) not in self._streams:
             self._streams[id(directories)] = tuple(
-                HeldStream(each.account, each.config, None) for each in directories if each.config is not None
+                HeldStream(directory.account, directory.config, None)
+                for directory in directories
+                if directory.config is not None
             )
         return self._streams[id(directories)]
 
     def unreadable(self, directories: Seen[tuple[StreamDirectory, ...]]) -> Missing | None:
         """Return why a store has more streams than ``streams`` returns, if it is encrypted."""
-        is_short = len(self.streams(directories.value)) < len(directories.value)
-        is_encrypted = is_short and any(each.encrypted for each in directories.value)
+        lacks_streams = len(self.streams(directories.value)) < len(directories.value)
+        is_encrypted = lacks_streams and any(directory.encrypted for directory in directories.value)
         return Missing.of(Reason.ENCRYPTED, directories.where) if is_encrypted else None
 
     def accounts(self, files: tuple[AccountFile, ...]) -> frozenset[str]:
         """Return the public keys of the accounts."""
         if id(files) not in self._accounts:
-            self._accounts[id(files)] = frozenset(each.account for each in files)
+            self._accounts[id(files)] = frozenset(file.account for file in files)
         return self._accounts[id(files)]
 
 
 def _has_configs(meta: MetaStore) -> bool:
     """Tell whether a log names the streams of the cluster. That of a node which never had a leader is empty."""
-    return bool(meta.assignments) and all(each.config is not None for each in meta.assignments or ())
+    return bool(meta.assignments) and all(assignment.config is not None for assignment in meta.assignments or ())
 
 
 def streams_of(
-    node: Node, name: Evidence[str], running: Evidence[Running], held: NodeData
+    node: Node, name: Evidence[str], running: Evidence[Running], node_data: NodeData
 ) -> Evidence[tuple[HeldStream, ...]]:
-    """Return the streams that a node holds: by its server, else by all that its disk and other servers show."""
+    """Return the streams of which a node has a replica. ``name`` is its server name.
+
+    The server's own report is best. Without it, the directories on its disk count. For a running node, the streams that
+    the meta group's log or the listings of accounts place on it are added to those.
+    """
     if isinstance(node.jetstream, Seen):
-        return Seen(
-            tuple(HeldStream(state.account, state.config, state) for state in node.jetstream.value.streams),
-            "JSZ",
-            node.jetstream.lacking,
-        )
+        reported = tuple(HeldStream(state.account, state.config, state) for state in node.jetstream.value.streams)
+        return Seen(reported, "JSZ", node.jetstream.lacking)
     directories = node.stream_directories
-    stored: Evidence[tuple[HeldStream, ...]] = (
-        Seen(held.streams(directories.value), directories.where, directories.lacking or held.unreadable(directories))
-        if isinstance(directories, Seen)
-        else better_reason(node.jetstream, directories)
-    )
+    on_disk: Evidence[tuple[HeldStream, ...]]
+    if isinstance(directories, Seen):
+        why_incomplete = directories.lacking or node_data.unreadable(directories)
+        on_disk = Seen(node_data.streams(directories.value), directories.where, why_incomplete)
+    else:
+        on_disk = better_reason(node.jetstream, directories)
     is_up = isinstance(running, Seen) and running.value.up
-    if not is_up or isinstance(name, Missing) or (held.meta is None and not held.listings):
-        return stored
-    found = {(each.account, each.config.name): each for each in (stored.value if isinstance(stored, Seen) else ())}
-    found |= {(each.account, each.config.name): each for each in _placed_on(name.value, held)}
-    failed = next((each.streams for each in held.listings if isinstance(each.streams, Missing)), None)
-    if held.meta is not None:
-        return Seen(tuple(found.values()), stored.where if isinstance(stored, Seen) else held.meta.where, failed)
-    if isinstance(stored, Seen):
-        return Seen(tuple(found.values()), stored.where, stored.lacking or failed)
-    return Seen(tuple(found.values()), "STREAM.LIST", failed or stored)
+    has_other_sources = node_data.meta is not None or bool(node_data.listings)
+    if is_up and has_other_sources and isinstance(name, Seen):
+        return _with_placed_streams(on_disk, name.value, node_data)
+    return on_disk
 
 
-def _placed_on(server_name: str, held: NodeData) -> Iterator[HeldStream]:
-    """Yield the streams that the meta group has assigned to a server, then those that it lists."""
+def _with_placed_streams(
+    on_disk: Evidence[tuple[HeldStream, ...]], server_name: str, node_data: NodeData
+) -> Seen[tuple[HeldStream, ...]]:
+    """Add to the streams on a node's disk those that the meta group's log or the listings place on its server.
+
+    The result is marked as incomplete if a listing has failed. Without the meta group's log, which names all streams,
+    it is also incomplete if the disk was not fully read.
+    """
+    stored_streams = on_disk.value if isinstance(on_disk, Seen) else ()
+    # of several entries for one stream, the last is the best
+    all_streams = chain(stored_streams, _placed_on(server_name, node_data))
+    by_key = {(stream.account, stream.config.name): stream for stream in all_streams}
+    streams = tuple(by_key.values())
+    failures = (listing.streams for listing in node_data.listings if isinstance(listing.streams, Missing))
+    failed_listing = next(failures, None)
+    if node_data.meta is not None:
+        where = on_disk.where if isinstance(on_disk, Seen) else node_data.meta.where
+        return Seen(streams, where, failed_listing)
+    if isinstance(on_disk, Seen):
+        return Seen(streams, on_disk.where, on_disk.lacking or failed_listing)
+    return Seen(streams, "STREAM.LIST", failed_listing or on_disk)
+
+
+def _placed_on(server_name: str, node_data: NodeData) -> Iterator[HeldStream]:
+    """Yield the streams that the meta group has assigned to a server, then those that it reports in a listing."""
     peer = peer_id(server_name)
-    for each in held.meta.value.assignments or () if held.meta is not None else ():
-        if peer in each.peers and each.config is not None:
-            yield HeldStream(each.account, each.config, None, is_assigned=True)
-    for listing in held.listings:
-        for state in listing.streams.value if isinstance(listing.streams, Seen) else ():
+    if node_data.meta is not None:
+        for assignment in node_data.meta.value.assignments or ():
+            if peer in assignment.peers and assignment.config is not None:
+                yield HeldStream(assignment.account, assignment.config, None, is_assigned=True)
+    for listing in node_data.listings:
+        for state in items_of(listing.streams):
             if _is_reported_by(server_name, state):
                 yield HeldStream(state.account, state.config, state)
 

@@ -1,4 +1,4 @@
-"""A node in the making, and the nodes that the directories given are."""
+"""Nodes whose evidence is still being collected, and the first of them, which come from the given directories."""
 
 from __future__ import annotations
 
@@ -38,28 +38,35 @@ class NodeDraft(Struct, frozen=True):
 
 
 def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraft]:
-    """Return a node for each directory, by the name that was given for it, else its server's, else its host's.
+    """Return a node for each directory, with a unique name.
 
-    Only nodes that share a host, and copies, are named by their directories.
+    The name is the one that the operator gave, else its server name, else its host, else the name of its directory. A
+    server name or a host is passed over if several directories have it.
     """
-    files = list(given)
-    names = {each.directory: logged_name(each) or each.server_name for each in files}
-    count = Counter(name for name in names.values() if name)
-    hosts = Counter(each.host for each in files)
+    all_files = list(given)
+    server_names = {files.directory: logged_name(files) or files.server_name for files in all_files}
+    uses_of_server_name = Counter(name for name in server_names.values() if name)
+    uses_of_host = Counter(files.host for files in all_files)
     no_ui = scope.why(Reason.UNKNOWN, "the host of its UI port")
     members: list[NodeDraft] = []
-    used: set[str] = set()
-    for each in files:
-        configured = names[each.directory]
-        own = each.given_name or (configured if configured and count[configured] == 1 else "")
-        host = each.host if hosts[each.host] == 1 and each.host not in LOOPBACK_HOSTS else ""
-        name = own or host or PurePath(each.directory).name or each.directory
-        if name in used:
-            name = each.directory
-        used.add(name)
-        node = with_files(replace(empty_draft(name, (), scope), ui=no_ui), each)
-        draft = NodeDraft(node, configured, directory=each.directory, is_named_by_host=bool(host and not own))
-        members.append(draft if each.given_name else replace(draft, host=host))
+    used_names: set[str] = set()
+    for files in all_files:
+        server_name = server_names[files.directory]
+        unique_server_name = server_name if server_name and uses_of_server_name[server_name] == 1 else ""
+        unique_host = files.host if uses_of_host[files.host] == 1 and files.host not in LOOPBACK_HOSTS else ""
+        proper_name = files.given_name or unique_server_name
+        name = proper_name or unique_host or PurePath(files.directory).name or files.directory
+        if name in used_names:
+            name = files.directory
+        used_names.add(name)
+        draft = NodeDraft(
+            node=with_files(replace(empty_draft(name, (), scope), ui=no_ui), files),
+            server_name=server_name,
+            directory=files.directory,
+            is_named_by_host=bool(unique_host and not proper_name),
+            host="" if files.given_name else unique_host,
+        )
+        members.append(draft)
     return members
 
 
@@ -88,7 +95,10 @@ def empty_draft(name: str, known_from: tuple[str, ...], scope: Scope) -> Node:
 
 
 def with_absent_pods(members: list[NodeDraft]) -> list[NodeDraft]:
-    """Give the nodes whose pod does not exist that reason for their missing files. No option could read those."""
+    """Record for each node whose pod does not exist that this is why its files are missing.
+
+    The usual reason would advise an option for reading them, and no option can help here.
+    """
     stateful_set = shared_stateful_set(member.node for member in members)
     if stateful_set is None:
         return members
@@ -114,12 +124,13 @@ def logged_name(node: Node | NodeFiles) -> str | None:
 
 
 def with_probes(members: Iterable[NodeDraft], probes: Iterable[PortProbe]) -> list[NodeDraft]:
-    """Give each node what its WebSocket and UI ports showed."""
-    every = list(probes)
+    """Add to each node the certificates that its WebSocket and UI ports have presented."""
+    all_probes = list(probes)
     completed = []
     for member in members:
-        found = (*items_of(member.node.certificates), *(each.found for each in every if _is_of(each, member)))
-        completed.append(replace(member, node=replace(member.node, certificates=Seen(found, ""))))
+        presented = (probe.found for probe in all_probes if _is_of(probe, member))
+        certificates = (*items_of(member.node.certificates), *presented)
+        completed.append(replace(member, node=replace(member.node, certificates=Seen(certificates, ""))))
     return completed
 
 

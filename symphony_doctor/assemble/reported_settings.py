@@ -18,37 +18,44 @@ from symphony_doctor.model.server import Server
 Change: TypeAlias = tuple[NatsConfig, str]
 """A configuration with one more setting, and the value of that as it is shown."""
 
-_LISTENING: Final = ("host", "port", "listen")
+_LISTENER_KEYS: Final = ("host", "port", "listen")
 
 
 def with_reported_settings(node: Node) -> Node:
-    """Set what nats.config takes from an unknown environment to what the server of the node runs with."""
-    found = node.nats_config
-    if not isinstance(found, Seen) or not found.value.unknown:
+    """Fill in the settings of a node's nats.config that the doctor cannot resolve, from what its server reports.
+
+    Such settings come from variables of an environment that the doctor cannot see. Those that the server does not
+    report stay unknown.
+    """
+    evidence = node.nats_config
+    if not isinstance(evidence, Seen) or not evidence.value.unknown:
         return node
-    config = found.value
-    for unknown in config.unknown:
-        changed = None if unknown.is_block else _from_server(node, config, unknown.path)
-        if changed is not None:
-            config, shown = changed
+    config = evidence.value
+    for unresolved in evidence.value.unknown:
+        change = None if unresolved.is_block else _with_reported_value(node, config, unresolved.path)
+        if change is not None:
+            config, shown = change
             config = replace(
                 config,
-                settings=(*config.settings, Setting(unknown.path, shown, unknown.where)),
-                unknown=tuple(each for each in config.unknown if each != unknown),
+                settings=(*config.settings, Setting(unresolved.path, shown, unresolved.where)),
+                unknown=tuple(other for other in config.unknown if other != unresolved),
             )
-    return replace(node, nats_config=replace(found, value=config))
+    return replace(node, nats_config=replace(evidence, value=config))
 
 
-def _from_server(node: Node, config: NatsConfig, path: tuple[str, ...]) -> Change | None:
+def _with_reported_value(node: Node, config: NatsConfig, path: tuple[str, ...]) -> Change | None:
+    """Return ``config`` with the server's value for the setting at ``path``, or ``None`` if it reports none."""
     if path[:1] == ("jetstream",) and isinstance(node.jetstream, Seen) and node.jetstream.value.enabled:
-        return _limit(config, node.jetstream.value, path)
+        return _with_reported_limit(config, node.jetstream.value, path)
     if not isinstance(node.server, Seen):
         return None
-    read = _listening if path and path[-1] in _LISTENING else _name
-    return read(config, node.server.value, path)
+    if path and path[-1] in _LISTENER_KEYS:
+        return _with_reported_listener(config, node.server.value, path)
+    return _with_reported_name(config, node.server.value, path)
 
 
-def _name(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Change | None:
+def _with_reported_name(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Change | None:
+    """Take the server name, the system account or the cluster name from VARZ. Return ``None`` for other paths."""
     if path == ("server_name",):
         return replace(config, server_name=Located(server.server_name, "VARZ")), server.server_name
     if path == ("system_account",) and server.system_account:
@@ -59,7 +66,11 @@ def _name(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Change |
     return None
 
 
-def _listening(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Change | None:
+def _with_reported_listener(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Change | None:
+    """Take the client, route or WebSocket address from VARZ, for a ``path`` that ends in host, port or listen.
+
+    Return the new configuration and the value of that key as text, or ``None`` if the server has no such port.
+    """
     block = path[:-1]
     websocket = server.listener(Port.WEBSOCKET)
     if block == () and server.client_port:
@@ -76,14 +87,16 @@ def _listening(config: NatsConfig, server: Server, path: tuple[str, ...]) -> Cha
         config = replace(config, websocket=_listen(host, port))
     else:
         return None
-    return config, {"host": host, "port": str(port), "listen": f"{host}:{port}"}[path[-1]]
+    text_by_key = {"host": host, "port": str(port), "listen": f"{host}:{port}"}
+    return config, text_by_key[path[-1]]
 
 
 def _listen(host: str, port: int) -> Listen:
     return Listen(None if host in ALL_INTERFACES else host, port, "VARZ")
 
 
-def _limit(config: NatsConfig, jetstream: JetStream, path: tuple[str, ...]) -> Change | None:
+def _with_reported_limit(config: NatsConfig, jetstream: JetStream, path: tuple[str, ...]) -> Change | None:
+    """Take max_mem or max_file from JSZ. Return ``None`` for any other ``path``."""
     block = config.jetstream
     if block is None or path not in {("jetstream", "max_mem"), ("jetstream", "max_file")}:
         return None

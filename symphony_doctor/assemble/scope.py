@@ -8,7 +8,7 @@ from symphony_doctor.model.evidence import Missing, Reason
 
 
 class Scope(Struct, frozen=True):
-    """What the run was asked to look at, for the reasons of what is missing."""
+    """The sources that a run was asked to use. They decide which reason is given for evidence that was not read."""
 
     network: bool = True
     credentials: bool = True
@@ -16,16 +16,16 @@ class Scope(Struct, frozen=True):
 
     @property
     def no_greeting(self) -> Missing:
-        """Say why no connection to a node was tried."""
+        """Return the reason why no connection to a node was tried."""
         return self.why(Reason.UNKNOWN, "its client address")
 
     @property
     def no_answers(self) -> Missing:
-        """Say why a server was not asked."""
+        """Return the reason why a server was not queried."""
         if not self.credentials:
             return self.why(Reason.NO_CREDENTIALS)
         return self.why(Reason.NO_CONNECTION, "its server was not asked: no known address or route leads to it")
 
     def why(self, reason: Reason, detail: str = "") -> Missing:
-        """Say why something was not asked over the network: for this reason, unless the run is offline."""
+        """Return missing evidence with this ``reason``. In an offline run, being offline is the reason instead."""
         return Missing.of(reason, detail=detail) if self.network else Missing.of(Reason.OFFLINE)

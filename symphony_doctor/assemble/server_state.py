@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,113 +22,134 @@ _LOOPBACK: Final = re.compile(r"localhost:|127\.|\[::1\]")
 
 
 def without_server_answers(node: Node, running: Running) -> Node:
-    """Give the same short reason to all that a node which is down could not be asked."""
-    down = Missing.of(Reason.SERVER_DOWN, running.how)
-    changes: dict[str, Evidence[object]] = {
-        kind: down
-        for kind in SYSTEM_ANSWERS
-        if isinstance(found := getattr(node, kind), Missing) and found.state is not State.NOT_ASKED
-    }
+    """Replace the reasons of all failed queries to a server that is down by one short reason."""
+    server_down = Missing.of(Reason.SERVER_DOWN, running.how)
+    changes: dict[str, Evidence[object]] = {}
+    for kind in SYSTEM_ANSWERS:
+        answer = getattr(node, kind)
+        if isinstance(answer, Missing) and answer.state is not State.NOT_ASKED:
+            changes[kind] = server_down
     return replace(node, **changes)
 
 
 def unreachable_servers(files: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[str]:
-    """Return the names of servers that did not answer by way of those that have a route to them.
+    """Return the names of the servers that did not answer a request through the routes of their peers.
 
-    That nobody answers for one is the rule where it is of another system account. Else its host drops all packets,
-    and the others gave up the route of the system account first, as there is always traffic on it.
+    A server with another system account never answers, so it does not count. For any other, its host drops all
+    packets: the peers give up the route of the system account first, because there is always traffic on it.
     """
-    every = tuple(answers)
-    accounts = {each.server.value.system_account for each in every if isinstance(each.server, Seen)}
-    configs = (each.nats_config.value for each in files if isinstance(each.nats_config, Seen))
-    reported = {
-        config.server_name.value: config.system_account.value in accounts
+    all_answers = tuple(answers)
+    system_accounts = set()
+    meta_peer_ids: set[str] = set()
+    for answered in all_answers:
+        if isinstance(answered.server, Seen):
+            system_accounts.add(answered.server.value.system_account)
+        if isinstance(answered.meta_group, Seen):
+            meta_peer_ids.update(peer.peer_id for peer in answered.meta_group.value.peers)
+    configs = (node.nats_config.value for node in files if isinstance(node.nats_config, Seen))
+    account_by_server_name = {
+        config.server_name.value: config.system_account.value
         for config in configs
         if config.server_name and config.system_account
     }
-    # where no file tells it: the peers of a meta group have one system account
-    groups = (each.meta_group.value for each in every if isinstance(each.meta_group, Seen))
-    peers = {peer.peer_id for group in groups for peer in group.peers}
+
+    def has_same_system_account(server_name: str) -> bool:
+        if server_name in account_by_server_name:
+            return account_by_server_name[server_name] in system_accounts
+        return peer_id(server_name) in meta_peer_ids  # the peers of a meta group have one system account
+
     return frozenset(
-        each.routed_as
-        for each in every
-        if each.is_silent_on_routes
-        or (each.is_unanswered and reported.get(each.routed_as, peer_id(each.routed_as) in peers))
+        answered.routed_as
+        for answered in all_answers
+        if answered.is_silent_on_routes or (answered.is_unanswered and has_same_system_account(answered.routed_as))
     )
 
 
 def fading_servers(nodes: Sequence[Node]) -> frozenset[str]:
-    """Return the names of servers that the meta leader does not hear, and to which no route has all connections.
+    """Return the names of servers that the meta leader has lost, and to which no route has all its connections.
 
     The connections to a host that drops all packets time out one by one. This shows it without the system account.
     """
-    routes = [route for node in nodes if isinstance(node.routes, Seen) for route in node.routes.value]
-    full_size = max((route.connections for route in routes), default=0)
-    whole = {route.remote_name for route in routes if route.connections == full_size}
-    silent: set[str] = set()
+    routes = list(chain.from_iterable(node.routes.value for node in nodes if isinstance(node.routes, Seen)))
+    full_pool_size = max((route.connections for route in routes), default=0)
+    fully_connected = {route.remote_name for route in routes if route.connections == full_pool_size}
+    lost_by_leader: set[str] = set()
     for node in nodes:
         view = meta_view(node)
-        # a server lists only the others, and only the leader hears all of them
-        if view is not None and view.leader and all(peer.name != view.leader for peer in view.replicas):
-            silent.update(peer.name for peer in view.replicas if peer.active > timing.LOST_QUORUM)
-    return frozenset(silent - whole)
+        if view is None or not view.leader:
+            continue
+        # only the leader has contact with all peers; a server lists only the others
+        is_view_of_leader = all(peer.name != view.leader for peer in view.replicas)
+        if is_view_of_leader:
+            lost_by_leader.update(peer.name for peer in view.replicas if peer.active > timing.LOST_QUORUM)
+    return frozenset(lost_by_leader - fully_connected)
 
 
 def server_state_of(
     node: Node,
     server_name: str | None,
-    routed: set[str],
-    answering: set[str],
+    routed_servers: set[str],
+    servers_with_working_route: set[str],
     route_probes: list[Evidence[RouteGreeting]],
     *,
-    nobody_asked: bool,
-    answering_any: bool,
+    are_routes_unknown: bool,
+    does_any_server_answer: bool,
     scope: Scope,
 ) -> Evidence[Running]:
-    """Tell whether a server is up.
+    """Return whether the server of a node is up or down, or the reason why that is unknown.
 
-    Up: it answered, or another server has a route to it. Servers list the route to a host that drops all packets
-    for minutes: where its addresses are silent, it must be among those ``heard`` by way of their routes; see
-    ``unreachable_servers`` and ``fading_servers``.
-    Down: its unit or container has no process; or neither its client address nor its route address responds, while
-    some server of the cluster does; or no server has a route to it, and neither its address nor a process is known.
-    A server that hangs is down. Where no server of the cluster responds, see ``_by_closed_ports``.
+    It is up if it responds on any port, or if it is among the ``routed_servers``, to which a peer has a route. Peers
+    list the route to a host that drops all packets for minutes. So if the doctor's own connections have failed, it must
+    be among the ``servers_with_working_route``.
+
+    It is down if its unit or container has no process, if it hangs, or if its ports do not respond while another server
+    does. ``route_probes`` are the connections to its route addresses.
     """
-    if (responding := _responding(node)) is not None:
+    if (responding := _up_if_responding(node)) is not None:
         return responding
-    is_unasked = not scope.network or (_is_out_of_reach(node, route_probes) and server_name not in answering)
-    if is_unasked:
-        return _without_process(node) or _by_log(node) or _why_unasked(node, scope)
-    # without a process, it is another server that has its route port or its name
-    stopped = _without_process(node)
-    if stopped is None and any(isinstance(probe, Seen) for probe in route_probes):
-        return Seen(Running(up=True, how="its route port responds"), "INFO")
-    silent = [
-        missing
-        for missing in (node.greeting, *route_probes)
-        if isinstance(missing, Missing) and missing.state is not State.NOT_ASKED
+    no_process = _down_if_no_process(node)
+    is_out_of_reach = _is_out_of_reach(node, route_probes) and server_name not in servers_with_working_route
+    if not scope.network or is_out_of_reach:
+        return no_process or _down_if_log_ends_fatally(node) or _why_unasked(node, scope)
+
+    failures = [
+        attempt
+        for attempt in (node.greeting, *route_probes)
+        if isinstance(attempt, Missing) and attempt.state is not State.NOT_ASKED
     ]
-    hung = any(missing.reason is Reason.NO_RESPONSE for missing in silent)
-    if stopped is None and server_name in (answering if silent else routed) and not hung:
-        return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
-    interrupted = [
-        each for each in (node.server, *silent) if isinstance(each, Missing) and each.state is State.INTERRUPTED
-    ]
+    hangs = any(failure.reason is Reason.NO_RESPONSE for failure in failures)
+    # if the node has no process, it is another server that has its route port or its name
+    if no_process is None:
+        if any(isinstance(probe, Seen) for probe in route_probes):
+            return Seen(Running(up=True, how="its route port responds"), "INFO")
+        servers_taken_for_up = servers_with_working_route if failures else routed_servers
+        if server_name in servers_taken_for_up and not hangs:
+            return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
+
+    if (inconclusive := _inconclusive_failure(node, failures)) is not None:
+        return inconclusive
+    if no_process is not None and not hangs:
+        return no_process
+    # the failures may be this machine's if it reaches no server, or only cannot resolve the node's names
+    is_only_unresolved = bool(failures) and all(failure.reason is Reason.UNRESOLVED for failure in failures)
+    if not does_any_server_answer or (is_only_unresolved and are_routes_unknown):
+        return _state_by_closed_ports(node, failures, route_probes)
+    if failures:
+        return Seen(Running(up=False, how=failures[0].why, hangs=hangs), failures[0].where)
+    return scope.no_greeting if are_routes_unknown else _state_without_route(node)
+
+
+def _inconclusive_failure(node: Node, failures: list[Missing]) -> Missing | None:
+    """Return the first failed connection that leaves open whether a server is down, or ``None``."""
+    for attempt in (node.server, *failures):
+        if isinstance(attempt, Missing) and attempt.state is State.INTERRUPTED:
+            return attempt
     # a port that timed out after its TLS handshake has a process behind it
-    if undecided := interrupted or [missing for missing in silent if missing.reason is Reason.TIMED_OUT]:
-        return undecided[0]
-    if stopped is not None and not hung:
-        return stopped
-    unresolved = [missing for missing in silent if missing.reason is Reason.UNRESOLVED]
-    if not answering_any or (unresolved and len(unresolved) == len(silent) and nobody_asked):
-        return _by_closed_ports(node, silent, route_probes)
-    if silent:
-        return Seen(Running(up=False, how=silent[0].why, hangs=hung), silent[0].where)
-    return scope.no_greeting if nobody_asked else _without_route(node)
+    return next((failure for failure in failures if failure.reason is Reason.TIMED_OUT), None)
 
 
-def _without_route(node: Node) -> Evidence[Running]:
-    """Tell whether a server is down to which no other has a route, and whose address is unknown."""
+def _state_without_route(node: Node) -> Evidence[Running]:
+    """Return the state of a server whose address is unknown, and to which no peer has a route: down, unless it runs."""
     if node.has_process:
         # it may run alone, on ports that no usable file names
         return Missing.of(Reason.NO_CONNECTION, detail="its process runs, but its address is unknown")
@@ -145,7 +167,7 @@ def _why_unasked(node: Node, scope: Scope) -> Missing:
     return node.greeting if scope.network and isinstance(node.greeting, Missing) else scope.no_greeting
 
 
-def _responding(node: Node) -> Seen[Running] | None:
+def _up_if_responding(node: Node) -> Seen[Running] | None:
     if isinstance(node.server, Seen):
         return Seen(Running(up=True, how="its server responds"), "VARZ")
     if isinstance(node.greeting, Seen) or node.greeting.reason is Reason.TOO_MANY_CLIENTS:
@@ -156,22 +178,29 @@ def _responding(node: Node) -> Seen[Running] | None:
 
 
 def still_loading(node: Node) -> Seen[Running] | None:
-    """Return that a server is not up yet: its process runs, and by its log it still loads streams."""
+    """Return the state "not up yet" if a server's process runs, and its log shows that it still loads its streams.
+
+    Return ``None`` in every other case.
+    """
     if isinstance(node.server, Seen) or isinstance(node.greeting, Seen):
         return None
-    if not isinstance(node.log, Seen) or not isinstance(node.disk_waits, Seen):
+    has_process = isinstance(node.disk_waits, Seen)  # these are read from the running process
+    if not isinstance(node.log, Seen) or not has_process:
         return None
-    running = (log for log in node.log.value if not log.stopped and (log.fatal is None or log.fatal.is_starting))
-    logs = [log for log in running if log.loading]
-    last = max(logs, key=lambda log: log.started_at or 0.0, default=None)
+    ongoing_logs = (log for log in node.log.value if not log.stopped and (log.fatal is None or log.fatal.is_starting))
+    loading_logs = [log for log in ongoing_logs if log.loading]
+    if not loading_logs:
+        return None
+    newest_log = max(loading_logs, key=lambda log: log.started_at or 0.0)
     # the restore of a backup logs the same line, but a server has routes only after it has loaded its store
-    if last is None or (last.routed_at or 0.0) > (last.started_at or 0.0):
+    has_routes_since_start = (newest_log.routed_at or 0.0) > (newest_log.started_at or 0.0)
+    if has_routes_since_start:
         return None
-    return Seen(Running(up=False, how="it is still loading its streams", loading=last.loading), last.path)
+    return Seen(Running(up=False, how="it is still loading its streams", loading=newest_log.loading), newest_log.path)
 
 
-def _without_process(node: Node) -> Seen[Running] | None:
-    """Return that a server is down where its unit or its container has no process."""
+def _down_if_no_process(node: Node) -> Seen[Running] | None:
+    """Return the state "down" if the unit or the container of a node has no process, or else ``None``."""
     if isinstance(node.instance, Seen) and node.instance.value.is_running is False:
         return Seen(Running(up=False, how=f"unit {node.instance.value.unit} has no process"), node.instance.where)
     if isinstance(node.pod, Seen) and (node.pod.value.is_stopped or node.pod.value.waiting):
@@ -181,33 +210,48 @@ def _without_process(node: Node) -> Seen[Running] | None:
     return None
 
 
-def _by_log(node: Node) -> Seen[Running] | None:
-    """Return that a server is down where its log ends with the reason; every start since would be in it."""
+def _down_if_log_ends_fatally(node: Node) -> Seen[Running] | None:
+    """Return the state "down" if a node's log ends with a fatal line, else ``None``. Every start is logged."""
     logs = node.log.value if isinstance(node.log, Seen) else ()
     if not logs or any(log.fatal is None for log in logs):
         return None
     return Seen(Running(up=False, how="its log ends with a fatal line"), node.log.where)
 
 
-def _by_closed_ports(
-    node: Node, silent: list[Missing], route_probes: list[Evidence[RouteGreeting]]
+def _state_by_closed_ports(
+    node: Node, failures: list[Missing], route_probes: list[Evidence[RouteGreeting]]
 ) -> Evidence[Running]:
-    """Tell whether a server is down where no server of the cluster answers: closed or hung ports are the proof.
+    """Return the state of a server if no other server shows that the doctor's network works.
 
-    That nothing listens on loopback is true as well where the directory is a copy from another machine. It is not where
-    the node has a unit here, or where a server of this machine wrote the log and the routes to it are on loopback.
+    Only a port that hangs or refuses the connection then proves that it is down. Otherwise the state is unknown.
     """
-    hung = next((missing for missing in silent if missing.reason is Reason.NO_RESPONSE), None)
-    if hung is not None and node.known_from != ("nats",):
-        # a firewall does not accept a connection; an address that was only given may be a load balancer's
-        return Seen(Running(up=False, how=hung.why, hangs=True), hung.where)
-    if silent and all(missing.reason is Reason.REFUSED for missing in silent):
-        logs = node.log.value if isinstance(node.log, Seen) else ()
-        is_here = bool(route_probes) and all(log.is_original for log in logs)
-        stopped = isinstance(node.instance, Seen) or (bool(logs) and (is_here or all(log.stopped for log in logs)))
-        elsewhere = (each for each in route_probes if isinstance(each, Missing) and not _LOOPBACK.match(each.where))
-        closed = silent[0] if stopped else next(elsewhere, None)
-        if closed is not None:
-            return Seen(Running(up=False, how=closed.why), closed.where)
-    why = "; ".join(missing.why for missing in silent) or "no server of the cluster is reachable from here"
+    hung_port = next((failure for failure in failures if failure.reason is Reason.NO_RESPONSE), None)
+    # a firewall does not accept a connection, but an address that was only given may be a load balancer's
+    is_only_an_address = node.known_from == ("nats",)
+    if hung_port is not None and not is_only_an_address:
+        return Seen(Running(up=False, how=hung_port.why, hangs=True), hung_port.where)
+    if failures and all(failure.reason is Reason.REFUSED for failure in failures):
+        closed_port = _conclusive_refusal(node, failures, route_probes)
+        if closed_port is not None:
+            return Seen(Running(up=False, how=closed_port.why), closed_port.where)
+    why = "; ".join(failure.why for failure in failures) or "no server of the cluster is reachable from here"
     return Missing.of(Reason.NO_CONNECTION, detail=why)
+
+
+def _conclusive_refusal(
+    node: Node, refusals: list[Missing], route_probes: list[Evidence[RouteGreeting]]
+) -> Missing | None:
+    """Return a refused connection that proves that a node is down, or ``None``.
+
+    Nothing listens on loopback either if the node's directory is a copy from another machine. So a refusal there counts
+    only if the node has a unit here, if a server of this machine wrote its log, or if its log ends with a stop.
+    """
+    logs = node.log.value if isinstance(node.log, Seen) else ()
+    was_logged_here = bool(route_probes) and all(log.is_original for log in logs)
+    logs_confirm = bool(logs) and (was_logged_here or all(log.stopped for log in logs))
+    if isinstance(node.instance, Seen) or logs_confirm:
+        return refusals[0]
+    on_other_hosts = (
+        probe for probe in route_probes if isinstance(probe, Missing) and not _LOOPBACK.match(probe.where)
+    )
+    return next(on_other_hosts, None)
