@@ -65,7 +65,7 @@ def listen_host(host: str, node_host: str, *, otherwise: str = ALL_INTERFACES) -
 
 
 class Adaptation:
-    """The step from a peer to a node. It changes only the values that are still those of the peer."""
+    """Rewrites the hosts, ports and paths in a peer's nats.config for another node. Values that differ already stay."""
 
     def __init__(self, peer: Origin, node: Destination, file: str) -> None:
         self._peer = peer
@@ -88,11 +88,16 @@ class Adaptation:
         return text
 
     def _without_shared_ports(self, text: str) -> str:
+        """Remove the monitoring ports that would clash with the peer's on the same machine.
+
+        Raise ``EditError`` for any other listener that would clash, such as MQTT: the server may need it.
+        """
         for setting in settings_of_kind(Kind.MONITORING):
             if self._is_taken_from_peer(text, setting):
                 text = with_sources(text, self._file, setting, {})
         for setting in settings_of_kind(Kind.LISTENER):
-            block = setting[0][:-1]
+            first_path, *_ = setting
+            block = first_path[:-1]
             if block not in _RENUMBERED_BLOCKS and self._is_taken_from_peer(text, setting):
                 raise EditError(f"{block[0]} listens on a port, which two nodes of one machine cannot share")
         return text
@@ -105,86 +110,112 @@ class Adaptation:
         return bool(sources) and sources == sources_of(self._peer.text, self._file, setting)
 
     def _adapted_string(self, path: Path, value: str) -> str:
+        """Return the node's value for a string of the file. Only the peer's listen addresses and paths change."""
         kind = kind_of(path)
         if kind in {Kind.LISTENER, Kind.MONITORING}:
             return self._adapted_listener(path, value, kind)
-        if kind not in {Kind.PATH, Kind.WRITTEN_FILE} or value not in self._values_of_kind(kind):
+        is_path_of_peer = kind in {Kind.PATH, Kind.WRITTEN_FILE} and value in self._values_of_kind(kind)
+        if not is_path_of_peer:
             return value
-        if self._node.host and (path, value) in strings_in(self._node.own, self._file):
-            return value
-        return self._adapted_path(path, value, kind)
+        has_path_on_own_machine = self._node.host and (path, value) in strings_in(self._node.own, self._file)
+        return value if has_path_on_own_machine else self._adapted_path(path, value, kind)
 
     def _values_of_kind(self, kind: Kind | None) -> set[str]:
         return {value for path, value in self._peer_strings if kind_of(path) is kind}
 
     def _adapted_listener(self, path: Path, value: str, kind: Kind | None) -> str:
+        """Replace a host on which the peer listens by one that the node can bind. The port stays."""
         host, port = (value, None) if path[-1] == "host" else _split(value)
-        peer_hosts = {_split(written)[0] for written in self._values_of_kind(kind)}
+        peer_hosts = {peer_host for peer_host, _ in map(_split, self._values_of_kind(kind))}
         if host not in peer_hosts:
             return value
         # the monitoring port has no login, so it must not open to further networks
-        otherwise = self._node.address if kind is Kind.MONITORING else ALL_INTERFACES
-        own_host = listen_host(host, self._node.address, otherwise=otherwise)
-        if own_host == host:
+        fallback_host = self._node.address if kind is Kind.MONITORING else ALL_INTERFACES
+        node_host = listen_host(host, self._node.address, otherwise=fallback_host)
+        if node_host == host:
             return value
-        return own_host if port is None else format_address(own_host, port)
+        return node_host if port is None else format_address(node_host, port)
 
     def _adapted_path(self, path: Path, value: str, kind: Kind | None) -> str:
+        """Return the node's counterpart of a file path ``value`` of the peer.
+
+        The peer's directory becomes the node's, and so does its name, unless other nodes have the same path. A file
+        that both servers would write on one machine moves into the node's directory.
+        """
         is_common = self._is_common(path, value, self._peer.others)
-        directory = self._peer.directory
-        if value == directory or value.startswith(f"{directory}/"):
-            below = value.removeprefix(directory)
-            return self._node.directory + (below if is_common else self._renamed(below))
+        peer_directory = self._peer.directory
+        if value == peer_directory or value.startswith(f"{peer_directory}/"):
+            inner_path = value.removeprefix(peer_directory)
+            return self._node.directory + (inner_path if is_common else self._with_node_name(inner_path))
         if is_common:
             return value
-        renamed = self._renamed(value)
-        if renamed == value and kind is Kind.WRITTEN_FILE and self._node.shares_machine and posixpath.isabs(value):
+        renamed = self._with_node_name(value)
+        is_same_file = renamed == value and self._node.shares_machine and posixpath.isabs(value)
+        if is_same_file and kind is Kind.WRITTEN_FILE:
             return posixpath.join(self._node.directory, posixpath.basename(value))
         return renamed
 
-    def _renamed(self, value: str) -> str:
+    def _with_node_name(self, value: str) -> str:
         """Replace the peer's name in a path that its cluster does not have in common."""
         if self._peer.others or self._has_distinctive_name:
             return _replace_word(value, self._peer_name, self._node.name)
         return value
 
     def _with_advertised(self, text: str, setting: Setting) -> str:
+        """Replace the peer's address in an advertise setting by the node's, or remove it if that is unknown."""
         for path, value in strings_in(text, self._file):
-            if path not in setting or not any((key, value) in self._peer_strings for key in setting):
+            is_value_of_peer = path in setting and any((key, value) in self._peer_strings for key in setting)
+            if not is_value_of_peer:
                 continue
-            address = self._advertised(text, path, value)
+            address = self._adapted_advertised_address(text, path, value)
             if address != value:
-                text = with_sources(text, self._file, setting, {path: spelled(address)} if address else {})
+                new_sources = {path: spelled(address)} if address else {}
+                text = with_sources(text, self._file, setting, new_sources)
         return text
 
-    def _advertised(self, text: str, path: Path, value: str) -> str:
-        """Return the address that the node advertises in place of the peer's; empty if that is unknown."""
+    def _adapted_advertised_address(self, text: str, path: Path, value: str) -> str:
+        """Return the address that the node must advertise in place of the peer's ``value``; empty to advertise none.
+
+        The address of a load balancer stays. The peer's own address becomes the node's. A host that contains the peer's
+        name gets the node's name, if the result is known to be real. ``text`` is the node's new file.
+        """
         block = path[:-1]
         host, port = _split(value)
-        peer_host, peer_port = self._listener(self._peer.text, block)
-        is_peers_own = host in {*self._peer.hosts, peer_host} and port in {None, peer_port}
-        renamed = _replace_word(host, self._peer_name, self._node.name)
-        witnesses = [*self._peer.others]
-        if not self._is_clone and source_of(self._node.own, self._file, path):
-            witnesses.append(self._node.own)
-        names_peer = is_peers_own or (renamed != host and self._has_distinctive_name)
-        if not names_peer and block != ("cluster",) and self._is_common(path, value, witnesses):
-            # the address of a load balancer
-            return value
+        peer_host, peer_port = self._listen_address(self._peer.text, block)
+        is_address_of_peer = host in {*self._peer.hosts, peer_host} and port in {None, peer_port}
+        renamed_host = _replace_word(host, self._peer_name, self._node.name)
+        contains_peer_name = renamed_host != host
+        is_specific_to_peer = is_address_of_peer or (contains_peer_name and self._has_distinctive_name)
+        may_be_balancer = not is_specific_to_peer and block != ("cluster",)
+        if may_be_balancer and self._is_advertised_by_several(path, value):
+            return value  # a load balancer
         if self._node.own and not source_of(self._node.own, self._file, path):
-            return ""
-        if is_peers_own:
-            own_host = (self._node.address if is_address(host) else self._node.host) or host
-        elif renamed != host and self._is_real_name(renamed, path, host):
-            own_host = renamed
+            return ""  # the node's own file does without this setting
+        if is_address_of_peer:
+            host_of_same_form = self._node.address if is_address(host) else self._node.host
+            node_host = host_of_same_form or host
+        elif contains_peer_name and self._is_real_name(renamed_host, path, host):
+            node_host = renamed_host
         else:
             return ""
         if port == peer_port:
-            port = self._listener(text, block)[1]
-        return own_host if port is None else format_address(own_host, port)
+            # the peer advertises the port that it listens on, so the node does too
+            _, port = self._listen_address(text, block)
+        return node_host if port is None else format_address(node_host, port)
+
+    def _is_advertised_by_several(self, path: Path, value: str) -> bool:
+        """Tell whether a further node has the peer's value too. The node's own file counts unless it is a copy."""
+        files = [*self._peer.others]
+        if not self._is_clone and source_of(self._node.own, self._file, path):
+            files.append(self._node.own)
+        return self._is_common(path, value, files)
 
     def _is_real_name(self, name: str, path: Path, peer_host: str) -> bool:
-        """Tell whether a host name that was made from the peer's is the node's, or follows a pattern of the cluster."""
+        """Tell whether a host ``name`` that was made by renaming ``peer_host`` probably exists.
+
+        It does if it begins like the node's known host, or if another node advertises the host that the same
+        renaming gives for it.
+        """
         if name.partition(".")[0] == self._node.host.partition(".")[0]:
             return True
         for other in self._peer.others:
@@ -196,16 +227,16 @@ class Adaptation:
     def _is_common(self, path: Path, value: str, files: Sequence[str]) -> bool:
         return any((path, value) in strings_in(other, self._file) for other in files)
 
-    def _listener(self, text: str, block: Path) -> tuple[str, int | None]:
+    def _listen_address(self, text: str, block: Path) -> tuple[str, int | None]:
         """Return the host and the port on which a block listens."""
-        listen, host, port = (self._plain(text, (*block, key)) for key in ("listen", "host", "port"))
+        listen, host, port = (self._unquoted_value(text, (*block, key)) for key in ("listen", "host", "port"))
         listened_host, listened_port = _split(listen if ":" in listen else f":{listen or port}")
         return listened_host or host, listened_port or (None if block else DEFAULT_CLIENT_PORT)
 
     def _name_in(self, text: str) -> str:
-        return self._plain(text, ("server_name",))
+        return self._unquoted_value(text, ("server_name",))
 
-    def _plain(self, text: str, path: Path) -> str:
+    def _unquoted_value(self, text: str, path: Path) -> str:
         return (source_of(text, self._file, path) or "").strip("\"'")
 
 

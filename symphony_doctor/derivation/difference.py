@@ -20,7 +20,7 @@ from symphony_doctor.safety.file_damage import NATS
 
 _MASK: Final = "(not shown)"
 _JWT: Final = "(a JWT)"
-_LONGEST_KEY: Final = 60
+_MAX_KEY_CHARACTERS: Final = 60
 
 
 class _Entry(Struct, frozen=True):
@@ -39,8 +39,12 @@ def difference(file: str, old: str, new: str) -> list[str]:
     for path in dict.fromkeys((*after, *before)):
         removed = before.get(path)
         added = after.get(path)
-        if removed is None or added is None or removed.value != added.value:
-            lines += (f"{sign} {it.key}: {it.shown}" for sign, it in (("-", removed), ("+", added)) if it is not None)
+        if removed is not None and added is not None and removed.value == added.value:
+            continue  # unchanged
+        if removed is not None:
+            lines.append(f"- {removed.key}: {removed.shown}")
+        if added is not None:
+            lines.append(f"+ {added.key}: {added.shown}")
     return lines
 
 
@@ -52,6 +56,8 @@ def _entries(file: str, text: str) -> dict[tuple[str, ...], _Entry]:
 
 
 def _nats_entries(text: str) -> Iterator[tuple[tuple[str, ...], _Entry]]:
+    """Yield each setting of a nats.config with its path. The file is read twice: plain to compare, masked to show."""
+
     def show(path: tuple[str, ...], value: str, rule: Rule) -> tuple[str, bool]:
         return (_JWT, True) if value.startswith("eyJ") else harmless.shown(rule, value, lambda _: _MASK, names=path)
 
@@ -69,4 +75,4 @@ def _symphony_entries(file: str, text: str) -> Iterator[tuple[tuple[str, ...], _
 
 
 def _key(path: tuple[str, ...]) -> str:
-    return cut_middle(".".join(path), _LONGEST_KEY)
+    return cut_middle(".".join(path), _MAX_KEY_CHARACTERS)

@@ -65,11 +65,15 @@ def _inlined(text: str, file: str) -> str:
 
 
 def _with_own_settings(text: str, own: str, file: str) -> str:
-    """Give a peer's nats.config the settings that a node has for its machine."""
-    own_cluster = source_at(own, file, _CLUSTER)
-    if own_cluster is not None and source_at(text, file, _CLUSTER) is None:
+    """Copy into a peer's nats.config ``text`` the name, ports, paths and limits that a node has in its ``own`` file.
+
+    The peer's tags and metadata are dropped, because they describe the peer's machine.
+    """
+    own_cluster_block = source_at(own, file, _CLUSTER)
+    if own_cluster_block is not None and source_at(text, file, _CLUSTER) is None:
+        text = append_source(text, "cluster", own_cluster_block)
         # the route credentials are those of its former cluster
-        text = remove_key(append_source(text, "cluster", own_cluster), file, (*_CLUSTER, "authorization"))
+        text = remove_key(text, file, (*_CLUSTER, "authorization"))
     for setting in settings_of_kind(Kind.DESCRIPTION):
         text = with_sources(text, file, setting, {})
     for setting in ((_SERVER_NAME,), (_WEBSOCKET,), *settings_of_kind(*Kind)):
@@ -97,7 +101,7 @@ def clustered_config(text: str, network: NodeNetwork, file: str) -> str:
         text = _with_port(text, file, ("websocket",), network.websocket_port)
     block = source_at(text, file, ("cluster",))
     text = remove_key(text, file, ("cluster",)).rstrip("\n")
-    return f"{text}\n\ncluster {_cluster(block, network, file)}\n"
+    return f"{text}\n\ncluster {_cluster_block(block, network, file)}\n"
 
 
 def without_tag(text: str, file: str) -> str:
@@ -111,9 +115,12 @@ def without_tag(text: str, file: str) -> str:
     )
 
 
-def _cluster(block: str | None, network: NodeNetwork, file: str) -> str:
-    """Return the text of the cluster block. It keeps the former block's settings except name, address and routes."""
-    routes = _routes(network.routes)
+def _cluster_block(block: str | None, network: NodeNetwork, file: str) -> str:
+    """Return the text of a cluster block with the name, the listen address and the routes of ``network``.
+
+    ``block`` is the text of the former block, if there is one. Its other settings, such as TLS, stay.
+    """
+    routes = _routes_list(network.routes)
     if block is None or block.strip("{} \t\r\n") == "":
         return (
             f"{{\n  name: {spelled(network.cluster_name)}\n  listen: {spelled(network.route_listen)}\n"
@@ -128,8 +135,8 @@ def _cluster(block: str | None, network: NodeNetwork, file: str) -> str:
     return source_at(text, file, ("cluster",)) or ""
 
 
-def _routes(urls: Iterable[str]) -> str:
-    lines = ",\n".join(f"    {spelled(each)}" for each in urls)
+def _routes_list(urls: Iterable[str]) -> str:
+    lines = ",\n".join(f"    {spelled(url)}" for url in urls)
     return f"[\n{lines}\n  ]" if lines else "[]"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Final
 
 from symphony_doctor.derivation.nats_config import name_variable
@@ -28,7 +29,7 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.safety.file_damage import NATS, OF_ONE_MACHINE, is_set_otherwise
 from symphony_doctor.sources.node.startup import operators_of
 
-_DECIDED: Final = (("server_name",), ("system_account",), ("cluster", "name"))
+_SETTINGS_WITH_ONE_RIGHT_VALUE: Final = (("server_name",), ("system_account",), ("cluster", "name"))
 """Settings that have only one right value."""
 _ESSENTIAL: Final = frozenset({"server_name", "cluster", "jetstream", "operator", "resolver", "resolver_preload"})
 _EMPTY: Final = frozenset({'""', "''", "[]"})
@@ -36,19 +37,23 @@ _MAX_PROBLEMS: Final = 50
 
 
 def mended_config(own: str, model: str, peers: Sequence[str], faulty_lines: Iterable[int], store: str) -> str:
-    """Return the text of a node's nats.config with its damage mended. Raises ``EditError`` or ``FormatError``.
+    """Return a node's damaged nats.config ``own``, repaired from ``model`` with as few changes as possible.
 
-    ``peers`` are the files of the other nodes. ``store`` is the store_dir that has the data, if it is known.
+    ``model`` is the file that the node would get if it joined anew, and ``peers`` are the files of the other nodes.
+    ``faulty_lines`` have values that are known to be wrong. ``store`` is the store_dir that has the data, if that is
+    known. Raise ``EditError`` or ``FormatError`` if the file cannot be repaired.
     """
     readable = readable_part(_without_cut_line(own, (model, *peers)))
-    is_intact = readable == own
     if not keys_in(readable, NATS, ()):
-        return _comments_before(readable, model)
-    faulty = [key_on_line(own, NATS, line) for line in faulty_lines] if is_intact else []
-    # a file that was cut has also lost what only some peers set
-    merger = _Merger(readable, model, peers if is_intact else ())
+        return _comments_before(readable, model)  # no setting is left
+    is_intact = readable == own
+    # line numbers are only reliable in an intact file
+    faulty_paths = [key_on_line(own, NATS, line) for line in faulty_lines] if is_intact else []
+    # a file that was cut has also lost what only some peers set, so it gets all settings of the model
+    peers_that_must_agree = peers if is_intact else ()
+    merger = _Merger(readable, model, peers_that_must_agree)
     merger.complete(())
-    for path in filter(None, faulty):
+    for path in filter(None, faulty_paths):
         merger.take(path)
     merger.restore_place_in_cluster(store)
     merger.resolve_problems()
@@ -57,12 +62,13 @@ def mended_config(own: str, model: str, peers: Sequence[str], faulty_lines: Iter
 
 def _without_cut_line(text: str, others: Iterable[str]) -> str:
     """Drop a last line that is only the beginning of another file's line, such as ``port: 42``."""
-    start, _, last = text.rpartition("\n")
-    if not last.strip():
+    earlier_lines, _, last_line = text.rpartition("\n")
+    fragment = last_line.strip()
+    if not fragment:
         return text
-    lines = {line.strip() for other in others for line in other.splitlines()}
-    is_cut = last.strip() not in lines and any(line.startswith(last.strip()) for line in lines)
-    return f"{start}\n" if is_cut else text
+    other_lines = {line.strip() for line in chain.from_iterable(map(str.splitlines, others))}
+    is_cut = fragment not in other_lines and any(line.startswith(fragment) for line in other_lines)
+    return f"{earlier_lines}\n" if is_cut else text
 
 
 def _comments_before(comments: str, model: str) -> str:
@@ -79,15 +85,18 @@ class _Merger:
 
     def complete(self, block: Path) -> None:
         """Correct the misspelt keys of a block, and add what is missing or empty in it and in its inner blocks."""
-        wanted = keys_in(self._model, NATS, block) or []
-        usual = {key for peer in self._peers for key in _keys(peer, block)} | set(wanted)
-        # never treat a valid option as a misspelling of another one
-        usual |= set() if block else set(TOP)
-        for key, right in list(misspelt_keys(_keys(self.text, block), usual, wanted)):
+        model_keys = keys_in(self._model, NATS, block) or []
+        valid_keys = set(model_keys)
+        for peer in self._peers:
+            valid_keys.update(_keys(peer, block))
+        if not block:
+            valid_keys.update(TOP)  # never treat an option of the server as a misspelling of another one
+        for key, right_key in list(misspelt_keys(_keys(self.text, block), valid_keys, model_keys)):
             if not self._is_accepted((*block, key)):
-                self.text = rename_key(self.text, NATS, (*block, key), right)
-        # a new key is put first in its block, but last in the file
-        for key in reversed(wanted) if block else wanted:
+                self.text = rename_key(self.text, NATS, (*block, key), right_key)
+        # a new key is put first in its block, but last in the file; this order keeps that of the model
+        keys_in_order = model_keys[::-1] if block else model_keys
+        for key in keys_in_order:
             self._complete_key((*block, key))
 
     def _is_accepted(self, path: Path) -> bool:
@@ -98,6 +107,7 @@ class _Merger:
         return all(key_on_line(self.text, NATS, line) != path for line in lines)
 
     def _complete_key(self, path: Path) -> None:
+        """Copy a key from the model if it is absent, empty or damaged. A block is completed key by key."""
         own = source_at(self.text, NATS, path)
         if own is None:
             if self._is_lacking(path):
@@ -108,14 +118,16 @@ class _Merger:
             self.take(path)
 
     def _is_lacking(self, path: Path) -> bool:
+        """Tell whether an absent key must be added: a node needs it, or all peers have it, and nothing replaces it."""
         if path[0] in OF_ONE_MACHINE or is_set_otherwise(path[-1], _keys(self.text, path[:-1])):
             return False
         if path[-1] == "store_dir" and _store_dir(settings_of(self.text)):
-            return False
+            return False  # it is set in the other of its two places
         is_essential = len(path) == 1 and path[0] in _ESSENTIAL
         return is_essential or path[0] == "resolver_preload" or all(_has(peer, path) for peer in self._peers)
 
     def _is_damaged_jwt(self, path: Path, own: str) -> bool:
+        """Tell whether the model has a JWT at ``path``, and the node's value ``own`` is not a validly signed one."""
         model = source_at(self._model, NATS, path) or ""
         if path[0] not in {"operator", "resolver_preload"} or not model.strip("\"'").startswith("eyJ"):
             return False
@@ -137,28 +149,40 @@ class _Merger:
             self.text = set_source(self.text, NATS, path, written)
 
     def restore_place_in_cluster(self, store: str) -> None:
-        """Restore the names, the route port and the routes, and the store that has the data."""
-        own = settings_of(self.text)
+        """Restore what makes the node the same member as before: its names, its routes, and its ``store``."""
+        config = settings_of(self.text)
         model = settings_of(self._model)
-        values = [{setting.path: setting.shown for setting in config.settings} for config in (own, model)]
+        self._restore_names(config, model)
+        self._restore_routes(config, model)
+        if store and not leads_to(_store_dir(config) or "/", store):
+            self.text = with_sources(self.text, NATS, STORE_DIRS, sources_of(self._model, NATS, STORE_DIRS))
+
+    def _restore_names(self, config: NatsConfig, model: NatsConfig) -> None:
+        """Copy the server name, the cluster name and the system account from the model, where they differ."""
+        present_values = {setting.path: setting.shown for setting in config.settings}
+        model_values = {setting.path: setting.shown for setting in model.settings}
         variable = name_variable(self.text, NATS)
         if variable and any(name_variable(peer, NATS) == variable for peer in self._peers):
-            values[1].pop(("server_name",), None)  # the unit names this server, like its peers
-        for path in _DECIDED:
-            if path in values[1] and values[0].get(path) != values[1][path]:
+            model_values.pop(("server_name",), None)  # the unit names this server, like its peers
+        for path in _SETTINGS_WITH_ONE_RIGHT_VALUE:
+            if path in model_values and present_values.get(path) != model_values[path]:
                 self.take(path)
-        if own.cluster is None or model.cluster is None:
+
+    def _restore_routes(self, config: NatsConfig, model: NatsConfig) -> None:
+        """Copy the routes from the model if one is missing, and its route port if the peers would not find the node."""
+        if config.cluster is None or model.cluster is None:
             self.take(("cluster",))
-        else:
-            if not {route.address for route in own.cluster.routes} >= {route.address for route in model.cluster.routes}:
-                self.take(("cluster", "routes"))
-            ports = [block.listen.port if block.listen else None for block in (own.cluster, model.cluster)]
-            # behind an advertised address, the port of the routes can be another one
-            if ports[0] is None or (ports[0] != ports[1] and own.cluster.advertise is None):
-                self.text = remove_key(self.text, NATS, ("cluster", "port"))
-                self.take(("cluster", "listen"))
-        if store and not leads_to(_store_dir(own) or "/", store):
-            self.text = with_sources(self.text, NATS, STORE_DIRS, sources_of(self._model, NATS, STORE_DIRS))
+            return
+        present_routes = {route.address for route in config.cluster.routes}
+        if any(route.address not in present_routes for route in model.cluster.routes):
+            self.take(("cluster", "routes"))
+        port = config.cluster.listen.port if config.cluster.listen else None
+        model_port = model.cluster.listen.port if model.cluster.listen else None
+        # behind an advertised address, the port of the routes can be another one
+        is_port_wrong = port != model_port and config.cluster.advertise is None
+        if port is None or is_port_wrong:
+            self.text = remove_key(self.text, NATS, ("cluster", "port"))
+            self.take(("cluster", "listen"))
 
     def resolve_problems(self) -> None:
         """Replace or remove each setting that the server refuses. Raises ``EditError`` if one stays."""

@@ -41,28 +41,40 @@ def settings_of(text: str) -> NatsConfig:
 
 
 def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[PeerFile]) -> str:
-    """Return the file of the first peer, adapted to the node in ``directory``. Raises ``EditError``."""
+    """Return the nats.config that the node of ``step`` would get if it joined anew. Raise ``EditError`` on failure.
+
+    It is the file of the first peer, with the name, the addresses, the routes and the store of the node, and with paths
+    in its ``directory``. On a shared machine, the node also gets ports that no peer uses.
+    """
     source = peers[0]
-    configs = [settings_of(peer.text) for peer in peers]
-    own_host, route_port = route_address(step.address) or ("", 0)
-    if step.shares_machine and not is_address(own_host):
-        own_host = ""
-    block = configs[0].cluster
-    route_host = (block.listen.host if block and block.listen else None) or ALL_INTERFACES
-    taken = _ports_of(configs) | {route_port} if step.shares_machine else set()
+    peer_configs = [settings_of(peer.text) for peer in peers]
+    node_host, route_port = route_address(step.address) or ("", 0)
+    if step.shares_machine and not is_address(node_host):
+        node_host = ""  # the node then keeps the hosts of the peer
+    taken_ports = _ports_of(peer_configs) | {route_port} if step.shares_machine else set()
+    source_config = peer_configs[0]
+    block = source_config.cluster
+    source_route_host = block.listen.host if block and block.listen else None
     last_client_port, last_websocket_port = step.last_ports
     network = NodeNetwork(
         server_name=step.server_name,
         cluster_name=block.name.value if block and block.name else "",
-        route_listen=format_address(listen_host(route_host, own_host), route_port),
+        route_listen=format_address(listen_host(source_route_host or ALL_INTERFACES, node_host), route_port),
         routes=tuple(_route_prefix(source.text) + address for address in step.routes),
-        client_port=_free_port(configs[0].client, last_client_port, taken),
-        websocket_port=_free_port(configs[0].websocket, last_websocket_port, taken),
+        client_port=_allocate_port(source_config.client, last_client_port, taken_ports),
+        websocket_port=_allocate_port(source_config.websocket, last_websocket_port, taken_ports),
     )
-    peer_hosts = frozenset(address.rpartition(":")[0].strip("[]") for address in step.routes)
+    peer_hosts = frozenset(map(_host_of, step.routes))
     origin = Origin(source.text, source.directory, [peer.text for peer in peers[1:]], peer_hosts)
-    destination = Destination(step.server_name, directory, own_host, own_host, step.shares_machine)
+    destination = Destination(
+        step.server_name, directory, host=node_host, address=node_host, shares_machine=step.shares_machine
+    )
     return _with_store(joining_config(origin, destination, network, NATS), step.store)
+
+
+def _host_of(address: str) -> str:
+    host, _, _ = address.rpartition(":")
+    return host.strip("[]")
 
 
 def _ports_of(configs: Sequence[NatsConfig]) -> set[int]:
@@ -73,8 +85,11 @@ def _ports_of(configs: Sequence[NatsConfig]) -> set[int]:
     return ports
 
 
-def _free_port(usual: Listen | None, former: int | None, taken: set[int]) -> int | None:
-    """Take the ``former`` port, or the next one that is not ``taken``; ``None`` if the usual one can stay."""
+def _allocate_port(usual: Listen | None, former: int | None, taken: set[int]) -> int | None:
+    """Return a port in place of a ``usual`` one that is ``taken``, and add it to those; ``None`` if it is not taken.
+
+    The search begins at the node's ``former`` port, or else at the one that Symphony documents for a further node.
+    """
     if usual is None or usual.port not in taken:
         return None
     port = former or documented_port(usual.port, taken) or usual.port

@@ -6,6 +6,7 @@ import json
 import re
 import socket
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 from typing import Final
@@ -26,7 +27,7 @@ from symphony_doctor.formats.nats.config import parse
 from symphony_doctor.formats.nats.edit import EditError, source_at, spelled
 from symphony_doctor.formats.nats.settings import nats_settings
 from symphony_doctor.formats.position import NOT_JSON, FormatError
-from symphony_doctor.model.configuration import NatsConfig, RouteAddress
+from symphony_doctor.model.configuration import Listen, NatsConfig, RouteAddress
 from symphony_doctor.model.identity import Flaw
 from symphony_doctor.model.names import format_address
 from symphony_doctor.operations.shell import NodeShell
@@ -40,13 +41,17 @@ NATS = "nats.config"
 SYMPHONY = "symphony.config"
 CLUSTER: Final = "symphony-cluster"
 _UI: Final = ("network", "uiport")
-_READ_SECONDS: Final = 30.0
+_MAX_READ_SECONDS: Final = 30.0
 _MAX_PORT: Final = 65535
 _LABEL: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
 """A host or directory name that can serve as a server name. Most directories are called symphony, so that cannot."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost$|::1$")
 _BCRYPT: Final = re.compile(r"\$2[abxy]\$")
+
+_SSH_CLIENT_FIELD: Final = 0
+_SSH_SERVER_FIELD: Final = 2
+"""``$SSH_CONNECTION`` has the address and the port of the client, and then those of the server."""
 
 
 class NodeFiles(Struct, frozen=True):
@@ -72,20 +77,27 @@ class NodeFiles(Struct, frozen=True):
 
     def is_in_cluster_of(self, primary: NodeFiles) -> bool:
         """Tell whether the node has routes, and the system account of the primary."""
-        own, theirs = (files.config.system_account if files.config else None for files in (self, primary))
-        return bool(self.hosts_in_routes and own and theirs and own.value == theirs.value)
+        account = self.config.system_account if self.config else None
+        account_of_primary = primary.config.system_account if primary.config else None
+        if not account or not account_of_primary:
+            return False
+        return bool(self.hosts_in_routes) and account.value == account_of_primary.value
 
     @property
     def client(self) -> str:
-        """Return host and port by which clients on this machine connect."""
+        """Return the ``host:port`` at which a client on the doctor's machine reaches the node.
+
+        For a container with a network of its own, that is the port which it publishes.
+        """
         listen = self.config.client if self.config else None
         port = listen.port if listen else DEFAULT_CLIENT_PORT
         container = self.shell.place.container
         if container is not None and _container_names(self.shell) and (published := container.published(port)):
             return format_address(*published)
-        host = self.shell.place.host
-        reached = (listen.host if listen else None) or self.address or (host.host if host else "127.0.0.1")
-        return f"{_bracketed(reached)}:{port}"
+        listening_host = listen.host if listen else None
+        remote_host = self.shell.place.host
+        host_of_directory = remote_host.host if remote_host else "127.0.0.1"
+        return f"{_bracketed(listening_host or self.address or host_of_directory)}:{port}"
 
     @property
     def server_name(self) -> str | None:
@@ -133,16 +145,18 @@ class PlannedNode(Struct, frozen=True):
 
     def shown(self) -> tuple[str, ...]:
         """Return the settings that the join chooses, one line each for display, without identities or passwords."""
-        text = self.after.nats or ""
-        file = NATS
-        keys = (("server_name",), ("port",), ("websocket", "port"), *STORE_DIRS, ("resolver", "dir"))
-        advertised = (key for setting in settings_of_kind(Kind.ADVERTISED) for key in setting)
-        found = [(".".join(key), source_of(text, file, key)) for key in (*keys, *advertised)]
-        routes = self.after.config.cluster.routes if self.after.config and self.after.config.cluster else ()
-        lines = [f"{key}: {source}" for key, source in found if source is not None]
+        paths = [("server_name",), ("port",), ("websocket", "port"), *STORE_DIRS, ("resolver", "dir")]
+        paths += chain.from_iterable(settings_of_kind(Kind.ADVERTISED))
+        lines = []
+        for path in paths:
+            value = source_of(self.after.nats or "", NATS, path)
+            if value is not None:
+                lines.append(f"{'.'.join(path)}: {value}")
         lines += [f"{key}: not set; the first node's value is only for its machine" for key in self.omitted]
         lines += [f"cluster.name: {self.network.cluster_name}", f"cluster.listen: {self.network.route_listen}"]
-        return (*lines, *(f"route to {each.address}" for each in routes))
+        routes = self.after.config.cluster.routes if self.after.config and self.after.config.cluster else ()
+        lines += [f"route to {route.address}" for route in routes]
+        return tuple(lines)
 
     def changes(self) -> Iterator[tuple[str, bytes]]:
         """Yield each file that changes, with its path and its new content."""
@@ -153,44 +167,65 @@ class PlannedNode(Struct, frozen=True):
 
 
 async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> tuple[NodeFiles, ...]:
-    """Read the configuration of all nodes. ``addresses`` are the hosts that the user specified, by node name."""
+    """Read the configuration of all nodes, the primary first, and find the host by which routes reach each.
+
+    ``addresses`` are the hosts that the user has specified, by node name. They outrank what the doctor finds.
+    """
     # if one node cannot be read, the other reads end before the error is raised
     async with TaskGroup() as tasks:
-        reading = [tasks.begin(number, _read(shell)) for number, shell in enumerate(shells)]
+        reads = [tasks.begin(number, _read_node(shell)) for number, shell in enumerate(shells)]
         await tasks.done()
-    found = [each.result() for each in reading]
-    routed = {host for node in found for host in node.hosts_in_routes}
-    for shell in shells:
-        if names := _container_names(shell):
-            addresses = {shell.name: _name_for_routes(names, routed), **addresses}
-    is_one_machine = len({each.machine for each in found}) == 1
-    hosts = [addresses.get(each.name, "") for each in shells] if is_one_machine else await _hosts(shells, addresses)
-    written = [host for node in found if node.is_in_cluster_of(found[0]) for host in node.hosts_in_routes]
-    written = [host for host in dict.fromkeys(written) if not _LOOPBACK.match(host)]
-    in_routes = await route_hosts(shells, hosts, written) if written and not is_one_machine else hosts
+    nodes = [read.result() for read in reads]
+    specified_hosts = {**_hosts_of_containers(nodes), **addresses}
+    is_one_machine = len({node.machine for node in nodes}) == 1
+    if is_one_machine:
+        hosts = [specified_hosts.get(shell.name, "") for shell in shells]
+        hosts_for_routes = hosts
+    else:
+        hosts = await _reachable_hosts(shells, specified_hosts)
+        # new routes are written like those that the primary's cluster has already
+        existing_hosts = _hosts_in_existing_routes(nodes)
+        hosts_for_routes = await route_hosts(shells, hosts, existing_hosts) if existing_hosts else hosts
     return tuple(
-        replace(node, address=host, route_host=addresses.get(node.shell.name, route_host))
-        for node, host, route_host in zip(found, hosts, in_routes, strict=True)
+        replace(node, address=host, route_host=specified_hosts.get(node.shell.name, route_host))
+        for node, host, route_host in zip(nodes, hosts, hosts_for_routes, strict=True)
     )
 
 
-async def _read(shell: NodeShell) -> NodeFiles:
+def _hosts_of_containers(nodes: Sequence[NodeFiles]) -> dict[str, str]:
+    """Return the host name for routes of each node that is a container with a network of its own, by node name."""
+    hosts_in_routes = set(chain.from_iterable(node.hosts_in_routes for node in nodes))
+    hosts: dict[str, str] = {}
+    for node in nodes:
+        if names := _container_names(node.shell):
+            hosts.setdefault(node.shell.name, _name_for_routes(names, hosts_in_routes))
+    return hosts
+
+
+def _hosts_in_existing_routes(nodes: Sequence[NodeFiles]) -> list[str]:
+    """Return the hosts, except loopback, in the routes of the cluster that the first node belongs to."""
+    hosts = chain.from_iterable(node.hosts_in_routes for node in nodes if node.is_in_cluster_of(nodes[0]))
+    return [host for host in dict.fromkeys(hosts) if not _LOOPBACK.match(host)]
+
+
+async def _read_node(shell: NodeShell) -> NodeFiles:
+    """Read and parse both configuration files of a node. An empty nats.config counts as absent."""
     nats = await shell.read(shell.path(NATS))
     symphony = await shell.read(shell.path(SYMPHONY))
     text = _decoded(nats, shell) if nats and nats.strip() else None
     name = await _name_from_environment(shell) if text and name_variable(text, NATS) else ""
     config = read_config(text, f"{shell.name}: {shell.path(NATS)}", name) if text else None
-    return NodeFiles(shell, text, symphony, config, _ui_port(symphony, shell), await _machine(shell), "")
+    return NodeFiles(shell, text, symphony, config, _ui_port(symphony, shell), await _machine_id(shell), "")
 
 
 async def _name_from_environment(shell: NodeShell) -> str:
     """Return the server name as the variables of a node's process or unit resolve it; empty if it is unknown."""
     async with node_hosts((shell.place,), shell.environment) as hosts:
-        config = await read_nats_config(shell.place, hosts.files(shell.place), hosts, _READ_SECONDS)
+        config = await read_nats_config(shell.place, hosts.files(shell.place), hosts, _MAX_READ_SECONDS)
     return config.server_name.value if config and config.server_name else ""
 
 
-async def _machine(shell: NodeShell) -> str:
+async def _machine_id(shell: NodeShell) -> str:
     """Return an id of the node's machine and network namespace. An SSH address is not one: it can be this machine."""
     if names := _container_names(shell):
         return " ".join(names)
@@ -213,7 +248,7 @@ def _name_for_routes(names: Sequence[str], routed: Collection[str]) -> str:
 
 
 def _this_machine() -> str:
-    """Return the id of this machine, as ``_machine`` does; empty on systems other than Linux."""
+    """Return the id of this machine, as ``_machine_id`` does; empty on systems other than Linux."""
     try:
         return f"{Path('/proc/sys/kernel/random/boot_id').read_text()}{Path('/proc/self/ns/net').readlink()}\n"
     except OSError:
@@ -228,50 +263,62 @@ def _decoded(raw: bytes, shell: NodeShell) -> str:
 
 
 def read_config(text: str, file: str, server_name: str = "") -> NatsConfig:
-    """Parse a nats.config that includes no other file. Raises ``InputError``.
+    """Parse a nats.config for a join. Raise ``InputError`` if it is invalid, or includes another file.
 
-    ``server_name`` is the value of the variable that names the server, if the file has one.
+    ``server_name`` is the value of the variable that names the server, if the file has one. JWTs and certificates are
+    not read, and only the values of limits are kept for display.
     """
     environment = {name_variable(text, file): spelled(server_name)} if server_name else {}
 
-    def refuse(name: str) -> bytes:
-        included = name.rpartition("/")[2]
+    def refuse_include(name: str) -> bytes:
+        _, _, included = name.rpartition("/")
         raise InputError(f"{file} includes {included}. Copy its content into the file first: join edits one file")
 
+    def show_only_limits(path: tuple[str, ...], value: str, _rule: object) -> tuple[str, bool]:
+        """Return the text to show for a setting, and whether its value is hidden."""
+        return (value, False) if is_about_room(path) else ("", True)
+
     try:
-        parsed = parse(text.encode(), file, read_include=refuse, environment=environment)
+        parsed = parse(text.encode(), file, read_include=refuse_include, environment=environment)
     except FormatError as error:
         raise InputError(f"cannot read {error}") from None
-    flaw = Flaw("", "")
-    return nats_settings(
-        parsed,
-        file,
-        lambda _: flaw,
-        lambda _: flaw,
-        lambda path, value, _: (value, False) if is_about_room(path) else ("", True),
-    )
+    unread = Flaw("", "")
+    return nats_settings(parsed, file, lambda _: unread, lambda _: unread, show_only_limits)
 
 
-async def _hosts(shells: Sequence[NodeShell], addresses: Mapping[str, str]) -> list[str]:
-    """Return each node's host for routes: the specified one, else an address from the SSH connections."""
-    ends: dict[str, list[str]] = {}
+async def _reachable_hosts(shells: Sequence[NodeShell], specified_hosts: Mapping[str, str]) -> list[str]:
+    """Return for each node a host by which the other nodes can reach it. One in ``specified_hosts`` comes first.
+
+    A remote node keeps its SSH host if that is an IP address or a name with a domain. Otherwise it gets the server's
+    end of the SSH connection. A node on this machine gets the client's end of any such connection, or else its name.
+    """
+    connections = await _ssh_connections(shells)
+    hosts = []
     for shell in shells:
-        if isinstance(shell.place.host, SshHost) and shell.host not in ends:
-            # sudo drops the variable
-            plain = replace(shell, place=replace(shell.place, host=replace(shell.place.host, sudo=False)))
-            output = await plain.run('printf %s "$SSH_CONNECTION"', what="read its address")
-            ends[shell.host] = output.decode("ascii", "replace").split()
-    found = []
-    for shell in shells:
-        host = shell.place.host
-        own = ends.get(shell.host, [])
-        if shell.name in addresses:
-            found.append(addresses[shell.name])
-        elif host is not None:
-            found.append(host.host if "." in host.host or ":" in host.host else (own[2] if len(own) > 2 else host.host))  # noqa: PLR2004
+        remote = shell.place.host
+        if shell.name in specified_hosts:
+            hosts.append(specified_hosts[shell.name])
+        elif remote is None:
+            client_addresses = (fields[_SSH_CLIENT_FIELD] for fields in connections.values() if fields)
+            hosts.append(next(client_addresses, socket.getfqdn()))
         else:
-            found.append(next((each[0] for each in ends.values() if each), socket.getfqdn()))
-    return found
+            fields = connections.get(shell.host, [])
+            is_short_name = "." not in remote.host and ":" not in remote.host
+            has_server_address = len(fields) > _SSH_SERVER_FIELD
+            hosts.append(fields[_SSH_SERVER_FIELD] if is_short_name and has_server_address else remote.host)
+    return hosts
+
+
+async def _ssh_connections(shells: Sequence[NodeShell]) -> dict[str, list[str]]:
+    """Return the fields of ``$SSH_CONNECTION`` on each host that is reached through SSH."""
+    connections: dict[str, list[str]] = {}
+    for shell in shells:
+        if isinstance(shell.place.host, SshHost) and shell.host not in connections:
+            # sudo drops the variable
+            without_sudo = replace(shell, place=replace(shell.place, host=replace(shell.place.host, sudo=False)))
+            output = await without_sudo.run('printf %s "$SSH_CONNECTION"', what="read its address")
+            connections[shell.host] = output.decode("ascii", "replace").split()
+    return connections
 
 
 def plan_nodes(
@@ -281,11 +328,12 @@ def plan_nodes(
     former: frozenset[str] = frozenset(),
     inherited: Sequence[str] = (),
 ) -> tuple[PlannedNode, ...]:
-    """Compose the files of all nodes, the primary first. Raises ``InputError`` or ``UsageError``.
+    """Compose the files with which some nodes form one cluster. The first node is the primary, whose identity all get.
 
-    ``members`` are the servers already in the primary's cluster; only their routes change. ``former`` are the names of
-    lost members. A node gets one only if it is its configured name, or that of its host or directory. ``inherited``
-    are the names to give to all nodes except the primary.
+    ``members`` are the servers already in the primary's cluster; only their routes change. ``former`` are the names
+    of lost members. A node gets one only if it is its configured name, or that of its host or directory.
+    ``inherited`` are the names to give to all nodes except the primary. Raise ``InputError`` or ``UsageError`` if a
+    file is unfit.
     """
     primary = nodes[0]
     if primary.nats is None or primary.config is None or primary.symphony is None:
@@ -295,136 +343,183 @@ def plan_nodes(
         )
     if not primary.config.operators or primary.config.system_account is None:
         raise InputError(f"{primary.shell.name}: {primary.config.path} has no operator and system_account")
-    names = _inherited_names(nodes, inherited) if inherited else _names(nodes, members, former)
-    ports = _Ports(nodes)
-    networks = [_network(node, name, nodes, ports) for node, name in zip(nodes, names, strict=True)]
-    login = _route_login(primary)
-    scheme = "nats" if "nats://" in primary.nats and "nats-route://" not in primary.nats else "nats-route"
-    urls = [
-        f"{scheme}://{login}{_bracketed(_route_host(node, each, nodes))}:{each.route_listen.rpartition(':')[2]}"
-        for node, each in zip(nodes, networks, strict=True)
+    names = _assign_given_names(nodes, inherited) if inherited else _choose_server_names(nodes, members, former)
+    ports = _PortAllocator(nodes)
+    networks = [_plan_network(node, name, nodes, ports) for node, name in zip(nodes, names, strict=True)]
+    route_urls = _route_urls(nodes, networks)
+
+    # the files of further members show which values are common to the cluster, and which are the primary's own
+    member_configs = [
+        node.nats for node, name in zip(nodes[1:], names[1:], strict=True) if node.nats and name in members
     ]
-    others = [node.nats for node, name in zip(nodes[1:], names[1:], strict=True) if node.nats and name in members]
-    hosts = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
-    origin = Origin(primary.nats, primary.shell.directory, others, frozenset(hosts))
-    planned = []
-    for at, (node, network) in enumerate(zip(nodes, networks, strict=True)):
-        routes = tuple(url for other, url in enumerate(urls) if other != at)
-        is_member = at == 0 or network.server_name in members
-        planned.append(_planned(node, primary, origin, replace(network, routes=routes), ports, is_member=is_member))
-    return tuple(planned)
+    hosts_of_primary = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
+    origin = Origin(primary.nats, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
+    planned_nodes = []
+    for index, (node, network) in enumerate(zip(nodes, networks, strict=True)):
+        routes_to_others = (*route_urls[:index], *route_urls[index + 1 :])
+        routed_network = replace(network, routes=routes_to_others)
+        is_member = index == 0 or network.server_name in members
+        planned_nodes.append(_plan_node(node, primary, origin, routed_network, ports, is_member=is_member))
+    return tuple(planned_nodes)
 
 
-def _planned(
-    node: NodeFiles, primary: NodeFiles, origin: Origin, network: NodeNetwork, ports: _Ports, *, is_member: bool
+def _route_urls(nodes: Sequence[NodeFiles], networks: Sequence[NodeNetwork]) -> list[str]:
+    """Return the URL of the route to each node, with the scheme and the login that the primary's file uses."""
+    primary = nodes[0]
+    login = _route_login(primary)
+    text = primary.nats or ""
+    scheme = "nats" if "nats://" in text and "nats-route://" not in text else "nats-route"
+    urls = []
+    for node, network in zip(nodes, networks, strict=True):
+        host = _bracketed(_route_host(node, network, nodes))
+        _, _, port = network.route_listen.rpartition(":")
+        urls.append(f"{scheme}://{login}{host}:{port}")
+    return urls
+
+
+def _plan_node(
+    node: NodeFiles, primary: NodeFiles, origin: Origin, network: NodeNetwork, ports: _PortAllocator, *, is_member: bool
 ) -> PlannedNode:
+    """Compose both files of one node. Raise ``InputError`` if its nats.config cannot be edited safely.
+
+    A member keeps its files, and only gets the name, ports and routes of ``network``. Any other node gets the primary's
+    files, adapted to its own machine.
+    """
     file = f"{node.shell.name}: {node.shell.path(NATS)}"
     omitted: tuple[str, ...] = ()
     try:
         if is_member and node.nats is not None:
             text = clustered_config(node.nats, network, file)
         else:
-            is_elsewhere = node.machine != primary.machine
-            host, address = (node.route_host, node.address) if is_elsewhere else ("", "")
-            shares_machine = ports.are_shared(node)
-            destination = Destination(
-                network.server_name, node.shell.directory, host, address, shares_machine, node.nats or ""
-            )
-            text = joining_config(origin, destination, network, file)
-            omitted = tuple(_omitted(origin.text, text, file))
+            text = joining_config(origin, _destination(node, primary, network, ports), network, file)
+            omitted = tuple(_omitted_keys(origin.text, text, file))
     except (EditError, FormatError) as error:
         raise InputError(f"cannot change {file} safely: {error}. Nothing was changed") from None
     config = read_config(text, file, network.server_name)
-    if is_member and node.nats is not None and node.config is not None and _is_same(node.config, config):
+    if is_member and node.nats is not None and node.config is not None and _has_routes_already(node.config, config):
+        # its file stays as it is, byte for byte
         text = node.nats
         config = node.config
-    if len(config.cluster.routes if config.cluster else ()) != len(network.routes):
+    written_routes = config.cluster.routes if config.cluster else ()
+    if len(written_routes) != len(network.routes):
         raise InputError(f"{file}: cannot set the routes. Nothing was changed")
-    port = ports.ui(node)
-    symphony = node.symphony if is_member and node.symphony else _with_ui_port(primary.symphony or b"", port, file)
-    after = replace(node, nats=text, symphony=symphony, config=config, ui_port=port)
+    ui_port = ports.ui(node)
+    symphony = node.symphony if is_member and node.symphony else _with_ui_port(primary.symphony or b"", ui_port, file)
+    after = replace(node, nats=text, symphony=symphony, config=config, ui_port=ui_port)
     return PlannedNode(node, network, after, is_member, omitted)
 
 
-def _omitted(primary: str, text: str, file: str) -> Iterator[str]:
+def _destination(node: NodeFiles, primary: NodeFiles, network: NodeNetwork, ports: _PortAllocator) -> Destination:
+    """Describe a node that gets the primary's nats.config. On the primary's machine, it keeps the primary's hosts."""
+    is_on_other_machine = node.machine != primary.machine
+    return Destination(
+        name=network.server_name,
+        directory=node.shell.directory,
+        host=node.route_host if is_on_other_machine else "",
+        address=node.address if is_on_other_machine else "",
+        shares_machine=ports.are_shared(node),
+        own=node.nats or "",
+    )
+
+
+def _omitted_keys(primary: str, text: str, file: str) -> Iterator[str]:
     """Yield the keys of the primary that a new nats.config lacks, because they name the primary's machine."""
     for setting in settings_of_kind(Kind.ADVERTISED, Kind.DESCRIPTION, Kind.MONITORING):
         if not sources_of(text, file, setting):
             yield from map(".".join, sources_of(primary, file, setting))
 
 
-def _is_same(old: NatsConfig, new: NatsConfig) -> bool:
-    """Tell whether a member already has all routes, so that its file can stay unchanged."""
-    if old.cluster is None or new.cluster is None or old.server_name is None or old.cluster.name is None:
+def _has_routes_already(old: NatsConfig, new: NatsConfig) -> bool:
+    """Tell whether a member's ``old`` file has its names, a route port and the ``new`` routes, so that it can stay."""
+    if old.cluster is None or new.cluster is None:
         return False
-    routes = ({(each.host, each.port) for each in config.cluster.routes} for config in (old, new) if config.cluster)
-    return len({frozenset(each) for each in routes}) == 1 and old.cluster.listen is not None
+    is_complete = old.server_name is not None and old.cluster.name is not None and old.cluster.listen is not None
+    old_routes = {(route.host, route.port) for route in old.cluster.routes}
+    new_routes = {(route.host, route.port) for route in new.cluster.routes}
+    return is_complete and old_routes == new_routes
 
 
-def _names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
-    """Choose a server name for each node: its configured one, its --node name, its host or directory, or nodeN."""
-    own = [node.server_name for node in nodes]
-    taken: list[str] = []
-    for at, (node, name) in enumerate(zip(nodes, own, strict=True)):
-        place = node.shell.place
-        is_renamed = name in former and name not in members and place.name not in {None, name}
-        if name is not None and name not in taken and not is_renamed:
-            taken.append(name)
+def _choose_server_names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
+    """Choose a unique server name for each node: its configured one, its --node name, its host or directory, or nodeN.
+
+    ``members`` are the names in use in the cluster. ``former`` are those of lost members, which nodeN avoids. A node
+    that is configured with a former name gives it up if --node has another name for it.
+    """
+    configured_names = [node.server_name for node in nodes]
+    chosen_names: list[str] = []
+    for position, node in enumerate(nodes, start=1):
+        configured = node.server_name
+        given_name = node.shell.place.name
+        gives_up_former_name = (
+            configured in former and configured not in members and given_name not in {None, configured}
+        )
+        if configured is not None and configured not in chosen_names and not gives_up_former_name:
+            chosen_names.append(configured)
             continue
-        label = _label(node)
-        free = (f"node{number}" for number in range(at + 1, at + 100) if f"node{number}" not in former)
-        wanted = (place.name, label if _LABEL.fullmatch(label) else None, *free)
-        unfit = {*taken, *members, *own}
-        taken.append(next(each for each in wanted if each and each not in unfit))
-    return taken
+        label = _host_or_directory_name(node)
+        usable_label = label if _LABEL.fullmatch(label) else None
+        numbered_names = (f"node{number}" for number in range(position, position + 99) if f"node{number}" not in former)
+        candidates = (given_name, usable_label, *numbered_names)
+        taken_names = {*chosen_names, *members, *configured_names}
+        chosen_names.append(next(name for name in candidates if name and name not in taken_names))
+    return chosen_names
 
 
-def _label(node: NodeFiles) -> str:
+def _host_or_directory_name(node: NodeFiles) -> str:
     """Return the name of a node's host without its domain, or that of its directory on this machine."""
     place = node.shell.place
     return place.host.host.partition(".")[0] if place.host else place.directory.name
 
 
-def _inherited_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
-    """Assign ``names`` to all nodes except the primary: by configured name, --node name or host, else in order."""
-    left = list(names)
-    found = {0: nodes[0].server_name or "node1"}
-    for choose in (attrgetter("server_name"), attrgetter("shell.place.name"), _label, lambda _: next(iter(left), None)):
-        for at, node in enumerate(nodes):
-            if at not in found and (name := choose(node)) in left and name is not None:
-                left.remove(name)
-                found[at] = name
-    return [found[at] for at in range(len(nodes))]
+def _assign_given_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> list[str]:
+    """Return the server names of all nodes: the primary keeps its own, and each other node gets one of ``names``.
+
+    A node gets the name that it has in its nats.config, else from --node, else as its host. The rest go in order.
+    """
+    free_names = list(names)
+    name_by_index = {0: nodes[0].server_name or "node1"}
+    for preferred_name_of in (attrgetter("server_name"), attrgetter("shell.place.name"), _host_or_directory_name):
+        for index, node in enumerate(nodes):
+            if index in name_by_index:
+                continue
+            name = preferred_name_of(node)
+            if name is not None and name in free_names:
+                free_names.remove(name)
+                name_by_index[index] = name
+    unnamed_indexes = [index for index in range(len(nodes)) if index not in name_by_index]
+    name_by_index.update(zip(unnamed_indexes, free_names, strict=False))
+    return [name_by_index[index] for index in range(len(nodes))]
 
 
-class _Ports:
+class _PortAllocator:
     """The port allocation on each machine. If two nodes want the same port, the later one gets the next free port."""
 
     def __init__(self, nodes: Sequence[NodeFiles]) -> None:
-        self._taken: dict[str, set[int]] = {}
+        self._allocated: dict[str, set[int]] = {}
         self._machines = [node.machine for node in nodes]
-        self._wanted = {
-            node.machine: {port for each in nodes if each.machine == node.machine for port in _ports(each)}
-            for node in nodes
-        }
-        self._uis: dict[str, int | None] = {}
-        local = [node for node in nodes if node.shell.place.host is None and not _container_names(node.shell)]
-        self._here = {_this_machine(), *(node.machine for node in local)}
+        self._configured_ports_by_machine: dict[str, set[int]] = {}
+        for node in nodes:
+            self._configured_ports_by_machine.setdefault(node.machine, set()).update(_configured_ports(node))
+        self._ui_ports: dict[str, int | None] = {}
+        local_nodes = [node for node in nodes if node.shell.place.host is None and not _container_names(node.shell)]
+        self._local_machines = {_this_machine(), *(node.machine for node in local_nodes)}
 
-    def take(self, node: NodeFiles, own: int | None, usual: int) -> int:
-        """Allocate the node's ``own`` port if possible, else the next free one after it or after ``usual``."""
-        taken = self._taken.setdefault(node.machine, set())
-        port = own if own is not None and own not in taken else None
-        if port is None:
-            port = next(
-                each
-                for each in range(own or usual, _MAX_PORT)
-                if each not in taken
-                and (each not in self._wanted[node.machine])
-                and (node.machine not in self._here or _is_free(each))
-            )
-        taken.add(port)
+    def take(self, node: NodeFiles, preferred: int | None, usual: int) -> int:
+        """Allocate the ``preferred`` port, or the next free one. Without a preference, search from ``usual``."""
+        allocated = self._allocated.setdefault(node.machine, set())
+        if preferred is not None and preferred not in allocated:
+            port = preferred
+        else:
+            candidates = range(preferred or usual, _MAX_PORT)
+            port = next(number for number in candidates if self._is_available(node.machine, number))
+        allocated.add(port)
         return port
+
+    def _is_available(self, machine: str, port: int) -> bool:
+        """Tell whether no node on a machine has a port. On the doctor's own machine, nothing else may listen there."""
+        if port in self._allocated[machine] or port in self._configured_ports_by_machine[machine]:
+            return False
+        return machine not in self._local_machines or _is_free(port)
 
     def are_shared(self, node: NodeFiles) -> bool:
         """Tell whether there are several nodes on the machine of a node."""
@@ -432,21 +527,37 @@ class _Ports:
 
     def ui(self, node: NodeFiles) -> int | None:
         """Return the UI port of a node."""
-        return self._uis.get(node.shell.place.identity)
+        return self._ui_ports.get(node.shell.place.identity)
 
     def take_ui(self, node: NodeFiles, usual: int | None) -> None:
         """Allocate the UI port of a node. If the primary sets none, Symphony's default stays."""
         if usual is not None:
-            self._uis[node.shell.place.identity] = self.take(node, node.ui_port, usual)
+            self._ui_ports[node.shell.place.identity] = self.take(node, node.ui_port, usual)
 
 
-def _ports(node: NodeFiles) -> Iterator[int]:
-    config = node.config
-    for each in (config.client, config.websocket, config.cluster.listen if config.cluster else None) if config else ():
-        if each is not None:
-            yield each.port
+def _configured_ports(node: NodeFiles) -> Iterator[int]:
+    """Yield the client, WebSocket, route and UI ports that the present files of a node set."""
+    if node.config:
+        listeners = (node.config.client, node.config.websocket, _route_listener(node))
+        yield from (listen.port for listen in listeners if listen is not None)
     if node.ui_port is not None:
         yield node.ui_port
+
+
+def _client_listener(node: NodeFiles) -> Listen | None:
+    return node.config.client if node.config else None
+
+
+def _websocket_listener(node: NodeFiles) -> Listen | None:
+    return node.config.websocket if node.config else None
+
+
+def _route_listener(node: NodeFiles) -> Listen | None:
+    return node.config.cluster.listen if node.config and node.config.cluster else None
+
+
+def _port_of(listen: Listen | None) -> int | None:
+    return listen.port if listen else None
 
 
 def _is_free(port: int) -> bool:
@@ -459,70 +570,113 @@ def _is_free(port: int) -> bool:
     return True
 
 
-def _network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _Ports) -> NodeNetwork:
+def _plan_network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports: _PortAllocator) -> NodeNetwork:
+    """Allocate the ports of a node, and return its names and addresses, but no routes yet.
+
+    A node keeps each port that it has, unless an earlier node on its machine has taken it. A port that it lacks is that
+    of the primary, or the next free one. It gets a WebSocket port only if the primary has one.
+    """
     primary = nodes[0]
-    config = node.config
-    first = primary.config
-    usual = first.client.port if first and first.client else DEFAULT_CLIENT_PORT
-    client = ports.take(node, config.client.port if config and config.client else None, usual)
-    websocket = None
-    if first and first.websocket:
-        own = config.websocket.port if config and config.websocket else None
-        websocket = ports.take(node, own, first.websocket.port)
+    primary_client = _client_listener(primary)
+    usual_client_port = primary_client.port if primary_client else DEFAULT_CLIENT_PORT
+    present_client_port = _port_of(_client_listener(node))
+    client_port = ports.take(node, present_client_port, usual_client_port)
+
+    present_websocket_port = _port_of(_websocket_listener(node))
+    primary_websocket = _websocket_listener(primary)
+    websocket_port = ports.take(node, present_websocket_port, primary_websocket.port) if primary_websocket else None
     ports.take_ui(node, primary.ui_port)
-    block = config.cluster if config else None
-    listen = block.listen if block else None
+
+    primary_route = _route_listener(primary)
     # the route port is 6222 for client port 4222, and at the same distance from other client ports
-    base = usual + DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT
-    if first and first.cluster and first.cluster.listen:
-        base = first.cluster.listen.port
-    port = ports.take(node, listen.port if listen else _expected_port(node, nodes), base)
-    is_local = len({each.machine for each in nodes}) == 1
-    client_listen = (config.client if config else None) or (first.client if first else None)
-    own_host = client_listen.host if client_listen else None
-    host = (listen.host if listen else (own_host if is_local else None)) or "0.0.0.0"  # noqa: S104 - as nats-server does
-    primary_listen = first.cluster.listen if first and first.cluster else None
-    if primary_listen is not None and host == primary_listen.host and node.machine != primary.machine:
-        # its file is a copy of the primary's
-        host = listen_host(host, node.address)
-    blocks = (each.config.cluster if each.config else None for each in nodes)
-    cluster_name = next((each.name.value for each in blocks if each and each.name), CLUSTER)
+    default_route_port = usual_client_port + DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT
+    usual_route_port = primary_route.port if primary_route else default_route_port
+    present_route = _route_listener(node)
+    preferred_route_port = present_route.port if present_route else _expected_port(node, nodes)
+    route_port = ports.take(node, preferred_route_port, usual_route_port)
     return NodeNetwork(
         server_name=name,
-        cluster_name=cluster_name,
-        route_listen=f"{_bracketed(host)}:{port}",
+        cluster_name=_cluster_name(nodes),
+        route_listen=f"{_bracketed(_route_listen_host(node, nodes))}:{route_port}",
         routes=(),
-        client_port=None if config and config.client and config.client.port == client else client,
-        websocket_port=None if config and config.websocket and config.websocket.port == websocket else websocket,
+        # None leaves a port in the file as it is
+        client_port=None if client_port == present_client_port else client_port,
+        websocket_port=None if websocket_port == present_websocket_port else websocket_port,
     )
 
 
+def _route_listen_host(node: NodeFiles, nodes: Sequence[NodeFiles]) -> str:
+    """Return the host on which a node will listen for routes: the one that it has, or else all interfaces.
+
+    If all nodes share a machine, a node without a route port uses the host of its client port.
+    """
+    primary = nodes[0]
+    is_one_machine = len({other.machine for other in nodes}) == 1
+    listen = _route_listener(node)
+    if listen is None and is_one_machine:
+        listen = _client_listener(node) or _client_listener(primary)
+    host = listen.host if listen and listen.host else "0.0.0.0"  # noqa: S104 - as nats-server does
+    primary_route = _route_listener(primary)
+    # a file that is a copy of the primary's has a host that another machine cannot bind
+    has_host_of_primary = primary_route is not None and host == primary_route.host
+    if has_host_of_primary and node.machine != primary.machine:
+        return listen_host(host, node.address)
+    return host
+
+
+def _cluster_name(nodes: Sequence[NodeFiles]) -> str:
+    """Return the first cluster name that any node has, or else the default."""
+    for node in nodes:
+        if node.config and node.config.cluster and node.config.cluster.name:
+            return node.config.cluster.name.value
+    return CLUSTER
+
+
 def _expected_port(node: NodeFiles, nodes: Sequence[NodeFiles]) -> int | None:
-    """Return the one port that the other nodes on this machine have a route to but do not listen on; else ``None``."""
-    others = [each.config.cluster for each in nodes if each is not node and each.config and each.config.cluster]
-    if any(each.machine != node.machine for each in nodes):
+    """Return the route port at which the other nodes expect a node, if all share a machine; else ``None``.
+
+    That is the only port in their routes on which none of them listens.
+    """
+    if any(other.machine != node.machine for other in nodes):
         return None
-    taken = {each.listen.port for each in others if each.listen}
-    free = {route.port for each in others for route in each.routes} - taken
-    return free.pop() if len(free) == 1 else None
+    routed_ports: set[int] = set()
+    listening_ports = set()
+    for other in nodes:
+        if other is not node and other.config and other.config.cluster:
+            routed_ports.update(route.port for route in other.config.cluster.routes)
+            if other.config.cluster.listen:
+                listening_ports.add(other.config.cluster.listen.port)
+    unserved_ports = routed_ports - listening_ports
+    return unserved_ports.pop() if len(unserved_ports) == 1 else None
 
 
 def _route_host(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles]) -> str:
-    """Return the host by which the others reach a node."""
-    block = node.config.cluster if node.config else None
+    """Return the host that the routes to a node must name.
+
+    A node has no ``address`` if all share a machine. Then it is the host that it advertises, else the one in the other
+    nodes' routes to its port, else the one that it listens on.
+    """
     if node.address:
         return node.route_host or node.address
+    block = node.config.cluster if node.config else None
     if block and block.advertise:
-        return block.advertise.value.rpartition(":")[0].strip("[]") or block.advertise.value
-    known = {each.host for other in nodes if other is not node for each in _routes_to(other, network)}
-    host = network.route_listen.rpartition(":")[0].strip("[]")
-    return next(iter(sorted(known)), host if host != "0.0.0.0" else "127.0.0.1")  # noqa: S104
+        return _without_port(block.advertise.value) or block.advertise.value
+    routes_to_node = chain.from_iterable(_routes_to(other, network) for other in nodes if other is not node)
+    if hosts_in_routes := {route.host for route in routes_to_node}:
+        return min(hosts_in_routes)
+    listening_host = _without_port(network.route_listen)
+    return "127.0.0.1" if listening_host == "0.0.0.0" else listening_host  # noqa: S104
+
+
+def _without_port(address: str) -> str:
+    host, _, _ = address.rpartition(":")
+    return host.strip("[]")
 
 
 def _routes_to(node: NodeFiles, network: NodeNetwork) -> list[RouteAddress]:
     port = int(network.route_listen.rpartition(":")[2])
     block = node.config.cluster if node.config else None
-    return [each for each in (block.routes if block else ()) if each.port == port]
+    return [route for route in block.routes if route.port == port] if block else []
 
 
 def _bracketed(host: str) -> str:
@@ -530,13 +684,16 @@ def _bracketed(host: str) -> str:
 
 
 def _route_login(primary: NodeFiles) -> str:
-    """Return the primary's route credentials as the ``user:password@`` part of a URL; empty without any."""
+    """Return the primary's route credentials as the ``user:password@`` part of a URL; empty if it requires none.
+
+    Raise ``UsageError`` if the file does not have them in plain text, as with a bcrypt hash.
+    """
     text = primary.nats or ""
     file = primary.shell.path(NATS)
     if source_at(text, file, ("cluster",)) is None or source_at(text, file, ("cluster", "authorization")) is None:
         return ""
-    parts = [source_at(text, file, ("cluster", "authorization", each)) for each in ("user", "password")]
-    user, password = (each.strip("\"'") if each else "" for each in parts)
+    user = (source_at(text, file, ("cluster", "authorization", "user")) or "").strip("\"'")
+    password = (source_at(text, file, ("cluster", "authorization", "password")) or "").strip("\"'")
     if not user or not password or _BCRYPT.match(password):
         raise UsageError(
             f"{primary.shell.name} requires a password for routes, but {file} does not contain it in plain text. Add "
@@ -546,6 +703,7 @@ def _route_login(primary: NodeFiles) -> str:
 
 
 def _ui_port(raw: bytes | None, shell: NodeShell) -> int | None:
+    """Return network.uiport of a symphony.config, or ``None`` without one. Raise ``InputError`` for invalid JSON."""
     if raw is None:
         return None
     try:
@@ -568,6 +726,6 @@ def _with_ui_port(raw: bytes, port: int | None, file: str) -> bytes:
 
 async def compose_files(shells: Sequence[NodeShell], members: int) -> list[dict[str, bytes]]:
     """Return the changed files of each node by path, if all get the identity of the first ``members`` nodes."""
-    files = await read_nodes(shells, {})
-    planned = plan_nodes(files, members=frozenset(each.server_name for each in files[:members] if each.server_name))
-    return [dict(each.changes()) for each in planned]
+    nodes = await read_nodes(shells, {})
+    member_names = frozenset(node.server_name for node in nodes[:members] if node.server_name)
+    return [dict(planned.changes()) for planned in plan_nodes(nodes, members=member_names)]

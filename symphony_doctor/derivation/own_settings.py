@@ -79,7 +79,10 @@ def kind_of(path: Path) -> Kind | None:
     """Return the kind of the option at a key path; ``None`` if it is the same on all nodes."""
     if names_read_file(path):
         return Kind.PATH
-    return next((kind for kind in Kind if any(path in setting for setting in settings_of_kind(kind))), None)
+    for kind in Kind:
+        if any(path in setting for setting in settings_of_kind(kind)):
+            return kind
+    return None
 
 
 def names_read_file(path: Path) -> bool:
@@ -103,7 +106,10 @@ def sources_of(text: str, file: str, setting: Setting) -> dict[Path, str]:
 
 
 def with_sources(text: str, file: str, setting: Setting, sources: dict[Path, str]) -> str:
-    """Return a nats.config in which a setting consists of ``sources``. Those of a block that it lacks are left out."""
+    """Replace all keys of a setting in a nats.config by ``sources``, which are values as they must be written.
+
+    A key whose block the file lacks is left out. A plain ``jetstream: enabled`` first becomes a block.
+    """
     for path in sources_of(text, file, setting).keys() - sources.keys():
         text = remove_key(text, file, path)
     for path, source in reversed(sources.items()):

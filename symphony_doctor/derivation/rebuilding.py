@@ -52,32 +52,37 @@ class DerivedFile(Struct, frozen=True):
 
 
 async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], NodeReader]) -> list[DerivedFile]:
-    """Return the files that a step changes. Raises ``RepairRefused`` if they cannot be derived, or none changes."""
+    """Return the new content of each damaged file of a node, and the TLS files that it needs from its peers.
+
+    ``reader_of`` gives access to a node by its name. A file that would not change is left out. Raise ``RepairRefused``
+    if a file cannot be derived, if the node would lose TLS, or if nothing would change.
+    """
     node = reader_of(step.node or "")
-    derived = []
-    config = None
     if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
         # the store has been moved since the log named it
         step = replace(step, store="")
+    changed_files = []
+    new_nats_config = None
     for damaged in step.files:
         path = node.path(damaged.file)
-        raw = await node.read(path)
+        old_content = await node.read(path)
         peers = [await _peer_file(reader_of(name), name, damaged.file) for name in damaged.sources]
-        own = _decoded(raw or b"")
+        old_text = _decoded(old_content or b"")
         try:
-            text = derived_text(step, damaged, own, node.path("."), peers)
+            new_text = derived_text(step, damaged, old_text, node.path("."), peers)
         except (FormatError, ValueError) as error:
             raise RepairRefused(f"cannot derive {damaged.file} of {step.node}: {error}. Edit it by hand") from None
         if damaged.file == NATS:
-            _refuse_weaker_tls(step, own, text)
-            config = text
-        if text.encode() != raw:
-            derived.append(DerivedFile(path, text.encode(), tuple(difference(damaged.file, own, text))))
-    copies = await _tls_copies(step, config, reader_of)
-    derived += [DerivedFile(copy.path, copy, (copy.description,)) for copy in copies]
-    if not derived:
+            _refuse_weaker_tls(step, old_text, new_text)
+            new_nats_config = new_text
+        if new_text.encode() != old_content:
+            difference_lines = tuple(difference(damaged.file, old_text, new_text))
+            changed_files.append(DerivedFile(path, new_text.encode(), difference_lines))
+    tls_files = await _tls_copies(step, new_nats_config, reader_of)
+    changed_files += [DerivedFile(copy.path, copy, (copy.description,)) for copy in tls_files]
+    if not changed_files:
         raise RepairRefused(f"the peers of {step.node} have nothing that its files lack")
-    return derived
+    return changed_files
 
 
 def derived_text(

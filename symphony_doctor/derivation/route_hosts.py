@@ -1,4 +1,4 @@
-"""The host by which routes name each node, in the way in which a cluster writes its routes: names stay names."""
+"""Chooses the host by which routes name each node. A cluster that uses names gets names, and not IP addresses."""
 
 from __future__ import annotations
 
@@ -29,36 +29,51 @@ class Machine(Struct, frozen=True):
 
 
 async def route_hosts(shells: Sequence[NodeShell], reached: Sequence[str], written: Sequence[str]) -> list[str]:
-    """Return a host for each node. ``reached`` are their hosts as SSH shows them, ``written`` those in the routes."""
-    machines = await asyncio.gather(*map(_describe, shells, reached))
-    names = {host for host in written if not _is_address(host)}
+    """Return for each node the host that routes to it should name, in the style of the cluster's existing routes.
+
+    ``written`` are the hosts in those routes. ``reached`` has each node's host as SSH shows it, which is the fallback.
+    Every node resolves all candidate names, because a name must work on the machines that connect to it.
+    """
+    machines = await asyncio.gather(*map(_read_machine, shells, reached))
+    candidate_names = {host for host in written if not _is_address(host)}
     for machine in machines:
-        names.update(_names_like(machine, written))
-    views = await asyncio.gather(*(resolve(shell, names) for shell in shells))
+        candidate_names.update(_names_like(machine, written))
+    resolved_on_node = await asyncio.gather(*(resolve(shell, candidate_names) for shell in shells))
     hosts = []
     for index, machine in enumerate(machines):
-        # a machine often resolves its own name to a loopback address
-        other_views = [*views[:index], *views[index + 1 :]]
-        hosts.append(choose_host(machine, written, other_views) or reached[index])
+        # a machine often resolves its own name to a loopback address, so only the others count
+        resolved_on_others = [*resolved_on_node[:index], *resolved_on_node[index + 1 :]]
+        hosts.append(choose_host(machine, written, resolved_on_others) or reached[index])
     return hosts
 
 
 def choose_host(machine: Machine, written: Sequence[str], views: Sequence[Resolved]) -> str:
-    """Return the ``written`` host of a machine, else one like them that all ``views`` resolve; empty without any."""
+    """Return the host by which routes should name a machine, or an empty string if none is known to work.
 
-    def leads_there(host: str, view: Resolved) -> bool:
-        return not view.get(host, frozenset()).isdisjoint(machine.addresses)
+    ``written`` are the hosts in the existing routes. If one of them is the machine's, that one stays. Otherwise, a
+    cluster that uses only IP addresses gets the machine's address in the same network. A cluster that uses names gets
+    a name that leads to the machine on all other nodes. ``views`` has the names as each of those resolves them.
+    """
+
+    def resolves_to_machine(host: str, resolved: Resolved) -> bool:
+        return not resolved.get(host, frozenset()).isdisjoint(machine.addresses)
 
     for host in written:
-        if host in machine.addresses or host in machine.names or any(leads_there(host, view) for view in views):
+        is_own = host in machine.addresses or host in machine.names
+        if is_own or any(resolves_to_machine(host, resolved) for resolved in views):
             return host
     if all(map(_is_address, written)):
-        # the network of the other routes
-        return min(machine.addresses, key=lambda address: _number(address) ^ _number(written[0]), default="")
+        return min(machine.addresses, key=lambda address: _network_distance(address, written[0]), default="")
     for name in _names_like(machine, written):
-        if all(leads_there(name, view) for view in views):
+        if all(resolves_to_machine(name, resolved) for resolved in views):
             return name
     return ""
+
+
+def _network_distance(address: str, other: str) -> int:
+    """Return a number that is smaller the more leading bits two IP addresses have in common."""
+    # XOR clears the equal bits, so a longer common prefix leaves a smaller number
+    return _as_number(address) ^ _as_number(other)
 
 
 async def resolve(shell: NodeShell, hosts: Collection[str]) -> Resolved:
@@ -68,7 +83,7 @@ async def resolve(shell: NodeShell, hosts: Collection[str]) -> Resolved:
     return {row[0]: frozenset(row[1:]) for row in rows if row}
 
 
-async def _describe(shell: NodeShell, reached: str) -> Machine:
+async def _read_machine(shell: NodeShell, reached: str) -> Machine:
     output = await shell.run(_DESCRIBE, what="read its names and addresses")
     words = [shell.place.host.host if shell.place.host else "", reached, *output.decode("utf-8", "replace").split()]
     hosts = list(dict.fromkeys(filter(None, words)))
@@ -85,7 +100,7 @@ def _names_like(machine: Machine, written: Sequence[str]) -> Iterator[str]:
     yield from machine.names
 
 
-def _number(address: str) -> int:
+def _as_number(address: str) -> int:
     return int(ipaddress.ip_address(address))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
+from itertools import chain
 from typing import Any, Final
 
 from symphony_doctor.derivation.spelling import is_remnant, misspelt_keys
@@ -21,18 +22,25 @@ _ABSENT: Final = object()
 
 
 def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool, keeps_port: bool) -> str:
-    """Return the text of a node's symphony.config with its damage mended. The first of the ``peers`` is the model."""
-    documents = [json.loads(peer) for peer in peers]
-    port = _ui_port(own if keeps_port else "", documents, shares_machine=shares_machine)
+    """Return a node's damaged symphony.config ``own``, repaired from the files of its ``peers``.
+
+    The first peer is the model. Only damaged keys are replaced, unless the file is not a usable JSON object: then it
+    becomes the model's. With ``keeps_port``, the node's UI port stays if it can still be read. Otherwise the node gets
+    the model's, or a free one if it ``shares_machine``.
+    """
+    peer_documents = [json.loads(peer) for peer in peers]
+    text_with_own_port = own if keeps_port else ""
+    port = _ui_port(text_with_own_port, peer_documents, shares_machine=shares_machine)
     model = peers[0].encode()
     if port is not None:
         model = replace_value(model, SYMPHONY, _UI_PORT, str(port), adds=True)
     document = json_or_none(own)
     if not isinstance(document, dict) or not document:
         return model.decode()
-    merger = _Merger(own.encode(), model, documents)
+    merger = _Merger(own.encode(), model, peer_documents)
     try:
         if not keeps_port:
+            # remove the faulty port, so that it counts as missing
             merger.content = replace_value(merger.content, SYMPHONY, _UI_PORT, None)
         merger.complete((), json.loads(merger.content), json.loads(model))
     except JsonEditError:
@@ -43,12 +51,15 @@ def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool, kee
 
 def _ui_port(own: str, peers: Sequence[Any], *, shares_machine: bool) -> int | None:
     """Return the node's own port if it can be read, else a free one; ``None`` if that of the model fits."""
-    if (found := _WRITTEN_UI_PORT.search(own)) and int(found[1]):
-        return int(found[1])
-    taken = [port for peer in peers if isinstance(port := _value_at(peer, _UI_PORT), int)]
-    if not taken or not shares_machine:
+    match = _WRITTEN_UI_PORT.search(own)
+    own_port = int(match[1]) if match else 0
+    if own_port:
+        return own_port
+    peer_values = (_value_at(peer, _UI_PORT) for peer in peers)
+    taken_ports = [port for port in peer_values if isinstance(port, int)]
+    if not taken_ports or not shares_machine:
         return None
-    return documented_port(min(taken), taken) or max(taken) + 1
+    return documented_port(min(taken_ports), taken_ports) or max(taken_ports) + 1
 
 
 class _Merger:
@@ -60,34 +71,48 @@ class _Merger:
         self._peers = peers
 
     def complete(self, group: KeyPath, own: dict[str, Any], model: dict[str, Any]) -> None:
-        """Mend one object and those inside it."""
-        groups = (_value_at(peer, group) for peer in self._peers)
-        usual = {key for keys in groups if isinstance(keys, dict) for key in keys}
-        for key, right in list(misspelt_keys(own, usual, model)):
-            written = written_value(self.content, SYMPHONY, (*group, key))
-            self.content = replace_value(self.content, SYMPHONY, (*group, key), None)
-            self.content = replace_value(self.content, SYMPHONY, (*group, right), written, adds=True)
-            own[right] = own.pop(key)
-        for key, wanted in reversed(model.items()):
+        """Repair the JSON object at ``group``, and those inside it. ``own`` and ``model`` are its two versions."""
+        self._correct_misspelt_keys(group, own, model)
+        for key, model_value in reversed(model.items()):
             path = (*group, key)
             value = own.get(key, _ABSENT)
-            if isinstance(value, dict) and isinstance(wanted, dict) and value:
-                self.complete(path, value, wanted)
-            elif self._is_damaged(path, value, wanted):
+            if isinstance(value, dict) and isinstance(model_value, dict) and value:
+                self.complete(path, value, model_value)
+            elif self._is_damaged(path, value, model_value):
                 written = written_value(self._model, SYMPHONY, path)
                 self.content = replace_value(self.content, SYMPHONY, path, written, adds=True)
 
-    def _is_damaged(self, path: KeyPath, value: object, wanted: object) -> bool:
-        if value == wanted:
+    def _correct_misspelt_keys(self, group: KeyPath, own: dict[str, Any], model: dict[str, Any]) -> None:
+        """Rename each key that no peer has and that resembles a missing one, both in the file and in ``own``."""
+        keys_of_peers: set[str] = set()
+        for peer in self._peers:
+            peer_object = _value_at(peer, group)
+            if isinstance(peer_object, dict):
+                keys_of_peers.update(peer_object)
+        for key, right_key in list(misspelt_keys(own, keys_of_peers, model)):
+            written = written_value(self.content, SYMPHONY, (*group, key))
+            self.content = replace_value(self.content, SYMPHONY, (*group, key), None)
+            self.content = replace_value(self.content, SYMPHONY, (*group, right_key), written, adds=True)
+            own[right_key] = own.pop(key)
+
+    def _is_damaged(self, path: KeyPath, value: object, model_value: object) -> bool:
+        """Tell whether the node's value at ``path`` must be replaced by the model's.
+
+        It must if it lacks a seed or a JWT of the model, if it is absent or empty unlike that of all peers, or if it is
+        a salt that has lost characters. Any other difference may be a change on purpose.
+        """
+        if value == model_value:
             return False
-        if value is _ABSENT or _is_empty(value):
-            is_usual = not any(_is_empty(_value_at(peer, path)) for peer in self._peers)
-            return is_usual or bool(_keys_in(wanted)) or (value is _ABSENT and self._is_everywhere(path))
-        if _keys_in(wanted) - _keys_in(value):
+        if _is_empty(value):
+            all_peers_have_value = not any(_is_empty(_value_at(peer, path)) for peer in self._peers)
+            if all_peers_have_value or _public_keys_in(model_value):
+                return True
+            return value is _ABSENT and self._is_everywhere(path)
+        if _public_keys_in(model_value) - _public_keys_in(value):
             return True
-        # any other value may be a change on purpose, unless it is a secret that has lost characters
-        is_text = isinstance(value, str) and isinstance(wanted, str)
-        return is_text and path[-1] == "salt" and is_remnant(str(value), str(wanted))
+        if path[-1] == "salt" and isinstance(value, str) and isinstance(model_value, str):
+            return is_remnant(value, model_value)
+        return False
 
     def _is_everywhere(self, path: KeyPath) -> bool:
         return all(_value_at(peer, path) is not _ABSENT for peer in self._peers)
@@ -103,10 +128,11 @@ def _value_at(document: Any, path: KeyPath) -> Any:  # noqa: ANN401 - JSON
     return document
 
 
-def _keys_in(value: object) -> set[str]:
+def _public_keys_in(value: object) -> set[str]:
     """Return the public keys of the valid seeds and JWTs in a value."""
     if isinstance(value, dict | list):
-        return {key for item in (value.values() if isinstance(value, dict) else value) for key in _keys_in(item)}
+        items = value.values() if isinstance(value, dict) else value
+        return set(chain.from_iterable(map(_public_keys_in, items)))
     if not isinstance(value, str):
         return set()
     seeds = (value[span.start : span.end] for span in nkey.find_seeds(value) if span.kind is not None)
@@ -115,4 +141,6 @@ def _keys_in(value: object) -> set[str]:
         token = jwt.decode(value)
     except jwt.JwtError:
         return keys
-    return keys | {f"JWT {token.subject}"} if token.signature_valid else keys
+    if token.signature_valid:
+        keys.add(f"JWT {token.subject}")
+    return keys

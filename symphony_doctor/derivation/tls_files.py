@@ -53,17 +53,25 @@ class ConfiguredNode(Struct, frozen=True):
 
 
 async def tls_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> list[FileCopy]:
-    """Return the copies after which a node can start and rejoin. Raises ``CertificateNeeded`` or ``NodeFailed``."""
+    """Return the TLS files that must be copied from ``peers``, so that a node can start and rejoin.
+
+    Only the files of the client port can be copied. Raise ``CertificateNeeded`` if the node lacks any other file that
+    its nats.config names, and ``NodeFailed`` if a node cannot be read.
+    """
     copies = await _client_port_copies(node, peers)
-    # the other ports can have their own certificates, which are never copied
+    copied_paths = {copy.path for copy in copies}
+
+    async def stays_missing(path: str) -> bool:
+        return path not in copied_paths and not await node.shell.exists(path)
+
     with suppress(FormatError):
         for certificate in settings_of(node.config).certificate_files:
             path = node.shell.data_path(certificate.path)
-            if all(copy.path != path for copy in copies) and not await node.shell.exists(path):
+            if await stays_missing(path):
                 raise CertificateNeeded(f"Issue a certificate for {node.host}. Install it on {node.name} as {path}")
-        for written, key in read_files(node.config, "nats.config").items():
-            path = node.shell.data_path(written)
-            if all(copy.path != path for copy in copies) and not await node.shell.exists(path):
+        for written_path, key in read_files(node.config, "nats.config").items():
+            path = node.shell.data_path(written_path)
+            if await stays_missing(path):
                 raise CertificateNeeded(f"Install the file for {key} on {node.name} as {path}")
     return copies
 
@@ -94,38 +102,53 @@ def _route_hosts(config: str) -> set[str]:
 
 
 async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> list[FileCopy]:
-    own = await _read_node(node)
-    if own is None:
-        return []
-    others = {peer.name: found for peer in peers if (found := await _read_node(peer))}
-    repair = tls_repair(own, list(others.values()), time.time())
+    """Return the copies that repair the certificate, the key and the CA file of a node's client port.
+
+    A file comes from a peer that shares it, or stays and only gets the right owner. Raise ``CertificateNeeded`` if no
+    peer can supply a file, or if its path leads out of the node's directory.
+    """
+    tls_node = await _read_node(node)
+    if tls_node is None:
+        return []  # it has no TLS files
+    tls_peers: dict[str, TlsNode] = {}
+    for peer in peers:
+        if tls_peer := await _read_node(peer):
+            tls_peers[peer.name] = tls_peer
+    repair = tls_repair(tls_node, list(tls_peers.values()), time.time())
     if repair.instruction:
         raise CertificateNeeded(repair.instruction)
     shells = {peer.name: peer.shell for peer in peers}
     copies = []
     for setting, source in repair.sources.items():
-        path = own.files.by_setting[setting].path
-        usual = {name: file.path for name, peer in others.items() if (file := peer.files.by_setting.get(setting))}
+        path = tls_node.files.by_setting[setting].path
+        files_of_peers = {name: peer.files.by_setting.get(setting) for name, peer in tls_peers.items()}
+        path_on_peer = {name: file.path for name, file in files_of_peers.items() if file}
         noun = _NOUNS[setting]
         if source == node.name:
             copy = FileCopy(path, None, path, node.user, f"give the {noun} to the user that runs Symphony")
         else:
             description = f"copy the shared {noun} from {source}, with its owner and mode"
-            copy = FileCopy(path, shells[source], usual[source], node.user, description)
-        if not await _may_replace(node.shell, path, list(usual.values())):
+            copy = FileCopy(path, shells[source], path_on_peer[source], node.user, description)
+        if not await _may_replace(node.shell, path, list(path_on_peer.values())):
             raise CertificateNeeded(f"{path} leads out of the directory of {node.name}. By hand, {copy.description}")
         copies.append(copy)
     return copies
 
 
 async def _may_replace(shell: NodeShell, path: str, paths_of_peers: Sequence[str]) -> bool:
-    """Tell whether a file is the node's. The server's user can make nats.config or a link name any file of root."""
+    """Tell whether a path, without its links, is inside the node's directories, or is the one that its peers use.
+
+    The server's user can make nats.config or a link name any file of root, which the doctor must not overwrite.
+    """
     output = await shell.run(_REAL_PATHS, path, shell.path("."), shell.data_path("."), what=f"resolve {path}")
-    real, *homes = output.decode("utf-8", "surrogateescape").splitlines()
-    return real in paths_of_peers or any(home and PurePosixPath(real).is_relative_to(home) for home in homes)
+    real_path, *node_directories = output.decode("utf-8", "surrogateescape").splitlines()
+    return real_path in paths_of_peers or any(
+        directory and PurePosixPath(real_path).is_relative_to(directory) for directory in node_directories
+    )
 
 
 async def _read_node(node: ConfiguredNode) -> TlsNode | None:
+    """Read the TLS files of a node's client port. Return ``None`` if it has none, or its nats.config is invalid."""
     try:
         config = parsed(node.config, "nats.config")
     except FormatError:
@@ -137,6 +160,10 @@ async def _read_node(node: ConfiguredNode) -> TlsNode | None:
 
 
 async def _read_file(node: ConfiguredNode, path: str, *, is_key: bool) -> RawFile:
+    """Read a TLS file of a node, and note whether the server's user is denied access to it.
+
+    A private key never crosses SSH: only its public key is read.
+    """
     shell = node.shell
     status = await shell.run(_STATUS, path, what=f"check {path}")
     if not status:
