@@ -6,18 +6,19 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from math import inf
-from typing import Final
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from symphony_doctor.model import timing
-from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.timeline import Absence, Event, EventKind, Outage
 from symphony_doctor.timeline.log_clocks import NodeHistory
 
 _STALL_DELAY: Final = timing.LOST_QUORUM + timing.HEARTBEAT
 """Seconds from the last contact to the first complaint. raft.go waits 10 s, and then for the next timer of a stream."""
 
-_VAGUE: Final = 2.0
+_ESTIMATE_ERROR: Final = 2.0
 """Seconds by which that estimate is often too early."""
 
 _STALL_REPEATS: Final = timing.LOST_QUORUM_SIGNAL + timing.LOST_QUORUM
@@ -32,7 +33,11 @@ _SOONEST_ELECTION: Final = timing.ELECTION_TIMEOUT_MIN - timing.HEARTBEAT
 _STALE: Final = 4 * timing.ROUTE_PING
 """Seconds within which a server closes a route that does not answer its pings."""
 
-_AT_ONCE: Final = 1.0
+_SAME_MOMENT: Final = 1.0
+"""Seconds within which two log lines count as simultaneous."""
+_AT: Final = attrgetter("at")
+_CLOSED_AT: Final = attrgetter("entry.at")
+
 _ENDS: Final = {
     EntryKind.STOPPED: EventKind.STOPPED,
     EntryKind.KILLED: EventKind.KILLED,
@@ -43,120 +48,185 @@ _ENDS: Final = {
 }
 
 
+class StreamElection(NamedTuple):
+    """An election of the leader of a stream. ``former_leader`` is empty if no log shows one."""
+
+    at: float
+    winner: str
+    former_leader: str
+
+
+class ClosedRoute(NamedTuple):
+    """The entry in which the log of ``node`` reports that a route has closed."""
+
+    node: str
+    entry: HistoryEntry
+
+
+class NoticedLoss(NamedTuple):
+    """The time at which a node was gone, according to its peers."""
+
+    at: float
+    is_estimated: bool
+
+
 class Witnesses:
-    """What all logs say of routes and of the leaders of streams."""
+    """The closed routes and the elections of stream leaders in the logs of all nodes, sorted by time."""
 
     def __init__(self, histories: Sequence[NodeHistory]) -> None:
-        self._names = {each.node.peer_name: each.name for each in histories}
-        self._hosts = _nodes_by_host(histories)
-        self.closed = [(each.name, entry) for each in histories for entry in each.of(EntryKind.ROUTE_CLOSED)]
-        self.closed.sort(key=lambda each: each[1].at)
-        self._opened = {each.name: each.of(EntryKind.ROUTE_OPENED) for each in histories}
-        self._stops = sorted(entry.at for each in histories for entry in each.of(*_ENDS))
-        self.elections: list[tuple[float, str, str]] = []
-        """the time of each election for a stream, its winner, and the leader before it if that is known"""
-        leaders: dict[int, str] = {}
-        every = (
-            (entry.at, each.name, entry.stream) for each in histories for entry in each.of(EntryKind.STREAM_LEADER)
-        )
-        for at, node, stream in sorted(every):
-            self.elections.append((at, node, leaders.get(stream, "")))
-            leaders[stream] = node
+        self._node_by_server_name = {history.node.peer_name: history.name for history in histories}
+        self._server_by_host = _servers_by_host(histories)
+        self._opened_routes = {history.name: history.of(EntryKind.ROUTE_OPENED) for history in histories}
+        self.closed: list[ClosedRoute] = []
+        self._server_ends: list[float] = []
+        for history in histories:
+            self.closed += (ClosedRoute(history.name, entry) for entry in history.of(EntryKind.ROUTE_CLOSED))
+            self._server_ends += (entry.at for entry in history.of(*_ENDS))
+        self.closed.sort(key=_CLOSED_AT)
+        self._server_ends.sort()
+        self.elections = _stream_elections(histories)
 
     def peer_of(self, entry: HistoryEntry) -> str:
         """Return the node at the other end of a route; empty if it is unknown."""
-        return self._names.get(entry.peer or self._hosts.get(entry.about, ""), "")
+        server_name = entry.peer or self._server_by_host.get(entry.about, "")
+        return self._node_by_server_name.get(server_name, "")
 
-    def reopened_at(self, witness: str, closed: HistoryEntry) -> float | None:
-        """Return when a route to the same host was open again. A server closes duplicates while it opens routes."""
-        opened = self._opened[witness]
-        later = opened[max(0, bisect_right(opened, closed.at, key=lambda each: each.at) - len(self._names)) :]
-        found = (each.at for each in later if each.about == closed.about and each.until >= closed.at - _AT_ONCE)
-        return next((max(each, closed.at) for each in found), None)
+    def reopened_at(self, node: str, closed: HistoryEntry) -> float | None:
+        """Return when a node had a route to the same host again, after one has ``closed``; ``None`` if it never had.
 
-    def elections_in(self, begin: float, end: float) -> list[tuple[float, str, str]]:
+        A server closes duplicates while it opens routes. For such a duplicate, the result is the time of its closing.
+        """
+        opened_routes = self._opened_routes[node]
+        # an entry covers a period, so the last one for each peer before the closing can still reach up to it
+        first_later = bisect_right(opened_routes, closed.at, key=_AT)
+        for opened in opened_routes[max(0, first_later - len(self._node_by_server_name)) :]:
+            if opened.about == closed.about and opened.until >= closed.at - _SAME_MOMENT:
+                return max(opened.at, closed.at)
+        return None
+
+    def elections_in(self, begin: float, end: float) -> list[StreamElection]:
         """Return the elections after ``begin``, up to ``end``."""
-        first, last = (bisect_right(self.elections, each, key=lambda election: election[0]) for each in (begin, end))
-        return self.elections[first:last]
+        return self.elections[bisect_right(self.elections, begin, key=_AT) : bisect_right(self.elections, end, key=_AT)]
 
-    def loss_of(self, node: str, after: float, before: float) -> tuple[float, bool] | None:
-        """Return when the peers noticed that a node was gone, and whether that time is an estimate."""
-        first, last = (bisect_right(self.closed, each, key=lambda closed: closed[1].at) for each in (after, before))
-        closings = (entry.at for witness, entry in self.closed[first:last] if self._is_loss(node, witness, entry))
-        closed = next(closings, None)
-        # a host that loses its power closes no connection
-        elections = self.elections_in(after + _SOONEST_ELECTION, min(before, closed or before))
-        taken = (at for at, _, former in elections if former == node)
-        if (elected := next(taken, None)) is not None and (closed is None or closed - elected < _STALE):
-            return max(after, elected - _FIRST_ELECTION), True
-        return None if closed is None else (closed, False)
+    def loss_of(self, node: str, after: float, before: float) -> NoticedLoss | None:
+        """Return when a node was gone according to its peers, within a period; ``None`` if they noticed nothing.
 
-    def _is_loss(self, node: str, witness: str, entry: HistoryEntry) -> bool:
-        if witness == node or self.peer_of(entry) not in {node, ""}:
+        A closed route gives the exact time. But a host that loses its power closes no connection, so an earlier
+        election for one of the node's streams gives an estimate.
+        """
+        first = bisect_right(self.closed, after, key=_CLOSED_AT)
+        last = bisect_right(self.closed, before, key=_CLOSED_AT)
+        closing_times = (entry.at for peer, entry in self.closed[first:last] if self._is_loss(node, peer, entry))
+        closed_at = next(closing_times, None)
+        elections = self.elections_in(after + _SOONEST_ELECTION, min(before, closed_at or before))
+        replaced_at = next((election.at for election in elections if election.former_leader == node), None)
+        # if the route stayed open for longer than a dead one can, the election had another reason
+        if replaced_at is not None and (closed_at is None or closed_at - replaced_at < _STALE):
+            return NoticedLoss(max(after, replaced_at - _FIRST_ELECTION), is_estimated=True)
+        return None if closed_at is None else NoticedLoss(closed_at, is_estimated=False)
+
+    def _is_loss(self, node: str, logging_node: str, entry: HistoryEntry) -> bool:
+        """Tell whether a closed route in the log of another node can mean that ``node`` was gone.
+
+        A route to an unknown peer counts, unless a logged end of some server explains it, or it was only a duplicate.
+        """
+        if logging_node == node:
             return False
-        if self.peer_of(entry):
-            return True
-        at = bisect_right(self._stops, entry.at + _AT_ONCE)
-        is_other = at > 0 and self._stops[at - 1] > entry.at - _AT_ONCE
-        return not is_other and self.reopened_at(witness, entry) != entry.at
+        if peer := self.peer_of(entry):
+            return peer == node
+        earlier_ends = bisect_right(self._server_ends, entry.at + _SAME_MOMENT)
+        has_other_server_ended = earlier_ends > 0 and self._server_ends[earlier_ends - 1] > entry.at - _SAME_MOMENT
+        return not has_other_server_ended and self.reopened_at(logging_node, entry) != entry.at
 
 
-def _nodes_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
-    """Return the server at each address of a route: as a line or a server names it, else the only one without it."""
-    names: defaultdict[str, set[str]] = defaultdict(set)
-    seen_by: defaultdict[str, set[str]] = defaultdict(set)
+def _stream_elections(histories: Sequence[NodeHistory]) -> list[StreamElection]:
+    """Return the elections of stream leaders in all logs by time. Only the winner logs one."""
+    wins: list[tuple[float, str, int]] = []
+    for history in histories:
+        wins += ((entry.at, history.name, entry.stream) for entry in history.of(EntryKind.STREAM_LEADER))
+    leader_by_stream: dict[int, str] = {}
+    elections = []
+    for elected_at, winner, stream in sorted(wins):
+        elections.append(StreamElection(elected_at, winner, leader_by_stream.get(stream, "")))
+        leader_by_stream[stream] = winner
+    return elections
+
+
+def _servers_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
+    """Return the name of the server at each remote host that routes lead to, where that is unambiguous.
+
+    A log line or a running server can name it. Otherwise it is the only server whose own log lacks that host.
+    """
+    names_by_host: defaultdict[str, set[str]] = defaultdict(set)
+    logged_by: defaultdict[str, set[str]] = defaultdict(set)
     for history in histories:
         for entry in history.of(EntryKind.ROUTE_CLOSED, EntryKind.ROUTE_OPENED):
-            names[entry.about].add(entry.peer)
-            seen_by[entry.about].add(history.node.peer_name)
-        for route in history.node.routes.value if isinstance(history.node.routes, Seen) else ():
+            names_by_host[entry.about].add(entry.peer)
+            logged_by[entry.about].add(history.node.peer_name)
+        for route in items_of(history.node.routes):
             for connection in route.details:
-                names[connection.host].add(route.remote_name)
-    servers = {each.node.peer_name for each in histories}
-    remote = (host for host in names if not host.startswith("127.") and host != "::1")
-    candidates = {host: names[host] - {""} or servers - seen_by[host] for host in remote}
-    return {host: min(found) for host, found in candidates.items() if len(found) == 1}
+                names_by_host[connection.host].add(route.remote_name)
+    all_servers = {history.node.peer_name for history in histories}
+    server_by_host = {}
+    for host, names in names_by_host.items():
+        is_loopback = host.startswith("127.") or host == "::1"
+        candidates = (names - {""}) or (all_servers - logged_by[host])
+        if not is_loopback and len(candidates) == 1:
+            (server_by_host[host],) = candidates
+    return server_by_host
 
 
-def down_periods(history: NodeHistory, witnesses: Witnesses) -> Iterator[Absence]:
-    """Yield the periods from each end of a server until it was ready again."""
+def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence]:
+    """Yield the periods from each end of a node's server until it was ready again, according to its own log.
+
+    A start without a logged end before it means that the server was killed. The peers' logs then show when. The last
+    period is open if the server has not returned.
+    """
     if history.lane.covered is None:
         return
-    kills = [each.at for each in history.of(EntryKind.KERNEL_KILL)]
-    cause: Event | None = None
-    alive_at = started_at = None
+    kernel_kills = [entry.at for entry in history.of(EntryKind.KERNEL_KILL)]
+    pending_end: Event | None = None  # the end from which the server has not returned yet
+    last_alive_at: float | None = None
+    last_start_at: float | None = None
     for entry in history.entries:
+        is_from_server = entry.kind not in OF_HOST
         if entry.kind in _ENDS:
-            cause = cause or _cause(history.name, entry, kills)
+            pending_end = pending_end or _logged_end(history.name, entry, kernel_kills)
         elif entry.kind is EntryKind.STARTED:
-            is_repeated = started_at is not None and entry.at - started_at < _AT_ONCE / 10
-            if cause is None and alive_at is not None and not is_repeated:
-                cause = _killed(history.name, witnesses, kills, alive_at, entry.at)
-            started_at = entry.at
-        elif entry.kind is EntryKind.READY and cause is not None:
-            yield Absence(cause, entry.at)
-            cause = None
-        elif cause is not None and entry.kind not in OF_HOST and _is_outlived(cause, entry, started_at):
-            cause = None
-        if entry.kind not in OF_HOST:
-            alive_at = max(entry.until, alive_at or 0.0)
-    first, end = history.lane.covered
-    cause = cause or _last_kill(history, witnesses, kills, alive_at or first)
-    if cause is not None and (cause.kind is EventKind.JETSTREAM_DISABLED or not history.node.is_up):
-        yield Absence(cause, max(end, cause.at), is_open=True)
+            is_same_start_again = last_start_at is not None and entry.at - last_start_at < _SAME_MOMENT / 10
+            if pending_end is None and last_alive_at is not None and not is_same_start_again:
+                pending_end = _unlogged_end(history.name, peer_logs, kernel_kills, last_alive_at, entry.at)
+            last_start_at = entry.at
+        elif entry.kind is EntryKind.READY and pending_end is not None:
+            yield Absence(pending_end, entry.at)
+            pending_end = None
+        elif pending_end is not None and is_from_server and _is_outlived(pending_end, entry, last_start_at):
+            pending_end = None  # the server went on, so that fatal line was not its end
+        if is_from_server:
+            last_alive_at = max(entry.until, last_alive_at or 0.0)
+    log_begin, log_end = history.lane.covered
+    pending_end = pending_end or _unlogged_last_end(history, peer_logs, kernel_kills, last_alive_at or log_begin)
+    # a server that has disabled JetStream still runs, but is absent from all Raft groups
+    if pending_end is not None and (pending_end.kind is EventKind.JETSTREAM_DISABLED or not history.node.is_up):
+        yield Absence(pending_end, max(log_end, pending_end.at), is_open=True)
 
 
-def _last_kill(history: NodeHistory, witnesses: Witnesses, kills: list[float], after: float) -> Event | None:
+def _unlogged_last_end(
+    history: NodeHistory, peer_logs: Witnesses, kernel_kills: list[float], after: float
+) -> Event | None:
     """Return the end of a server that is down now and logged none, if anything tells its time."""
     if not history.node.is_down or history.node.has_process:
         return None
-    found = _killed(history.name, witnesses, kills, after, inf)
-    return found if found.at < inf else None
+    end = _unlogged_end(history.name, peer_logs, kernel_kills, after, inf)
+    return end if end.at < inf else None
 
 
-def _cause(node: str, entry: HistoryEntry, kills: list[float]) -> Event:
-    is_memory = entry.kind is EntryKind.KILLED and any(abs(at - entry.at) < _FIRST_ELECTION for at in kills)
-    return Event(entry.at, EventKind.OUT_OF_MEMORY if is_memory else _ENDS[entry.kind], node, entry.text)
+def _logged_end(node: str, entry: HistoryEntry, kernel_kills: list[float]) -> Event:
+    """Return the event for a logged end of a server. A kill near one by the kernel means that memory ran out."""
+    is_out_of_memory = entry.kind is EntryKind.KILLED and any(
+        abs(killed_at - entry.at) < _FIRST_ELECTION for killed_at in kernel_kills
+    )
+    return Event(entry.at, EventKind.OUT_OF_MEMORY if is_out_of_memory else _ENDS[entry.kind], node, entry.text)
 
 
 def _is_outlived(cause: Event, entry: HistoryEntry, started_at: float | None) -> bool:
@@ -165,77 +235,123 @@ def _is_outlived(cause: Event, entry: HistoryEntry, started_at: float | None) ->
     return cause.kind is EventKind.CRASHED and is_same_run and entry.at - cause.at > _STALL_REPEATS
 
 
-def _killed(node: str, witnesses: Witnesses, kills: list[float], after: float, before: float) -> Event:
-    """Return the end of a server that logged none. Without a witness, the next start stands for it."""
-    noticed = witnesses.loss_of(node, after, before)
-    near = (at for at in kills if after < at < before and (not noticed or abs(at - noticed[0]) < _FIRST_ELECTION))
-    if (killed_at := next(near, None)) is not None:
-        return Event(killed_at, EventKind.OUT_OF_MEMORY, node)
-    at, is_estimated = noticed or (before, True)
-    return Event(at, EventKind.KILLED, node, is_estimated=is_estimated)
+def _unlogged_end(node: str, peer_logs: Witnesses, kernel_kills: list[float], after: float, before: float) -> Event:
+    """Return the end of a server that has logged none, between its last line ``after`` and its next start ``before``.
+
+    A kill by the kernel gives the time, if it agrees with what the peers noticed. Else the peers' logs give it. Without
+    either, the time of the next start stands for it.
+    """
+    noticed = peer_logs.loss_of(node, after, before)
+    for killed_at in kernel_kills:
+        agrees_with_peers = noticed is None or abs(killed_at - noticed.at) < _FIRST_ELECTION
+        if after < killed_at < before and agrees_with_peers:
+            return Event(killed_at, EventKind.OUT_OF_MEMORY, node)
+    loss = noticed or NoticedLoss(before, is_estimated=True)
+    return Event(loss.at, EventKind.KILLED, node, is_estimated=loss.is_estimated)
 
 
-def unlogged_periods(histories: Sequence[NodeHistory], witnesses: Witnesses) -> Iterator[Absence]:
-    """Yield the periods in which peers had no route to a node whose own log is missing."""
-    by_name = {each.name: each for each in histories}
-    ends = {
-        each.name: [*(entry.at for entry in each.of(*_ENDS)), (each.lane.covered or (inf,))[-1]] for each in histories
-    }
-    back_at: dict[str, float] = {}
-    for witness, entry in witnesses.closed:
-        node = witnesses.peer_of(entry)
-        if not node or by_name[node].covers(entry.at) or entry.at <= back_at.get(node, 0.0):
-            continue
-        reopened = witnesses.reopened_at(witness, entry)
-        # a witness that has stopped cannot tell when the node came back
-        known_until = ends[witness][min(bisect_right(ends[witness], entry.at - _AT_ONCE), len(ends[witness]) - 1)]
-        until = known_until if reopened is None else min(reopened, known_until)
-        is_last_word = reopened is None and known_until not in ends[witness][:-1]
-        if until - entry.at > _AT_ONCE / 10 or is_last_word:
-            back_at[node] = until
-            yield Absence(Event(entry.at, EventKind.LEFT, node, witness), until, is_open=until != reopened)
+def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Absence]:
+    """Yield the periods in which a peer had no route to a node whose own log does not cover that time.
+
+    A period ends when the route is open again. It stays open if the peer itself stops before, or its log ends.
+    """
+    history_by_name = {history.name: history for history in histories}
+    end_times = {history.name: _end_times(history) for history in histories}
+    absent_until: dict[str, float] = {}
+    for peer, entry in peer_logs.closed:
+        node = peer_logs.peer_of(entry)
+        if not node or history_by_name[node].covers(entry.at):
+            continue  # the node is unknown, or its own log says more
+        if entry.at <= absent_until.get(node, 0.0):
+            continue  # another closed route has shown this absence already
+        reopened_at = peer_logs.reopened_at(peer, entry)
+        # a peer that has stopped cannot see when the node came back
+        ends_of_peer = end_times[peer]
+        next_end = min(bisect_right(ends_of_peer, entry.at - _SAME_MOMENT), len(ends_of_peer) - 1)
+        observed_until = ends_of_peer[next_end]
+        until = observed_until if reopened_at is None else min(reopened_at, observed_until)
+        has_peer_stopped = observed_until in ends_of_peer[:-1]
+        lasts_to_end_of_log = reopened_at is None and not has_peer_stopped
+        is_more_than_an_instant = until - entry.at > _SAME_MOMENT / 10
+        if is_more_than_an_instant or lasts_to_end_of_log:
+            absent_until[node] = until
+            yield Absence(Event(entry.at, EventKind.LEFT, node, peer), until, is_open=until != reopened_at)
+
+
+def _end_times(history: NodeHistory) -> list[float]:
+    """Return the times at which a node's server has ended, followed by the end of its log."""
+    _, log_end = history.lane.covered or (inf, inf)
+    return [*(entry.at for entry in history.of(*_ENDS)), log_end]
 
 
 def stalled_periods(
-    history: NodeHistory, down: Sequence[Absence], too_few: Sequence[Outage], witnesses: Witnesses
+    history: NodeHistory, down: Sequence[Absence], too_few: Sequence[Outage], peer_logs: Witnesses
 ) -> Iterator[Absence]:
     """Yield the periods in which a running server complained that its streams had no quorum.
 
-    ``too_few`` are the periods in which half of the nodes were down.
+    A server complains only some seconds after the loss, and does not log the recovery, so both times are estimated.
+    ``down`` are the periods in which any node was down, and ``too_few`` those in which half of the nodes were.
     """
     if history.lane.covered is None:
         return
-    first, last = history.lane.covered
-    leaders = [each.at for each in history.of(EntryKind.META_LEADER, EntryKind.STREAM_LEADER)]
-    bounds = sorted(
-        (first, *leaders, *(at for each in down if each.node == history.name for at in (each.at, each.until)))
-    )
-    ends = sorted(each.at for each in down)
-    meta = history.of(EntryKind.NO_META_LEADER)
-    for entry in history.of(EntryKind.STALLED):
-        before = bisect_right(bounds, entry.at)
-        after = bisect_right(bounds, entry.until)
-        begin = max(_last_contact(history.name, entry.at, too_few, witnesses), bounds[max(0, before - 1)])
-        # an estimate does not precede a logged end that is as likely to have come first
-        begin = max((begin, *ends[bisect_right(ends, begin) : bisect_right(ends, min(entry.at, begin + _VAGUE))]))
-        recovered = bounds[after] if after < len(bounds) else inf
-        is_open = min(recovered, entry.until + _STALL_REPEATS) > last
-        until = last if is_open else recovered if recovered - entry.until <= _STALL_REPEATS else entry.until
-        is_whole = any(each.at < until - _AT_ONCE and each.until > begin for each in meta)
-        if not is_whole and (elected := witnesses.elections_in(entry.until, until)):
+    log_begin, log_end = history.lane.covered
+    boundaries = _stall_boundaries(history, log_begin, down)
+    server_ends = sorted(absence.at for absence in down)
+    meta_complaints = history.of(EntryKind.NO_META_LEADER)
+    for complaint in history.of(EntryKind.STALLED):
+        previous_boundary = boundaries[max(0, bisect_right(boundaries, complaint.at) - 1)]
+        begin = max(_last_contact(history.name, complaint.at, too_few, peer_logs), previous_boundary)
+        begin = _moved_to_logged_end(begin, complaint.at, server_ends)
+        until, is_open = _end_of_stall(complaint, boundaries, log_end)
+        lacks_meta_leader = any(meta.at < until - _SAME_MOMENT and meta.until > begin for meta in meta_complaints)
+        if not lacks_meta_leader and (elections := peer_logs.elections_in(complaint.until, until)):
             # a server that still has its meta leader does not log that it follows a new leader of a stream
-            until = elected[0][0]
+            until = elections[0].at
             is_open = False
-        yield Absence(Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True), until, is_open, is_whole)
+        cause = Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True)
+        yield Absence(cause, until, is_open, is_whole=lacks_meta_leader)
 
 
-def _last_contact(node: str, complained_at: float, too_few: Sequence[Outage], witnesses: Witnesses) -> float:
-    """Estimate when a server lost its quorum."""
-    usual = complained_at - _STALL_DELAY
+def _stall_boundaries(history: NodeHistory, log_begin: float, down: Sequence[Absence]) -> list[float]:
+    """Return the sorted times that no stall of a node reaches across: it logged a leader, went down, or returned."""
+    boundaries = [log_begin, *(entry.at for entry in history.of(EntryKind.META_LEADER, EntryKind.STREAM_LEADER))]
+    for absence in down:
+        if absence.node == history.name:
+            boundaries += (absence.at, absence.until)
+    return sorted(boundaries)
+
+
+def _moved_to_logged_end(estimate: float, complained_at: float, server_ends: list[float]) -> float:
+    """Move the estimated begin of a stall to an end of a server just after it, which as likely came first."""
+    latest_possible = min(complained_at, estimate + _ESTIMATE_ERROR)
+    ends_just_after = server_ends[bisect_right(server_ends, estimate) : bisect_right(server_ends, latest_possible)]
+    return max(ends_just_after, default=estimate)
+
+
+def _end_of_stall(complaint: HistoryEntry, boundaries: list[float], log_end: float) -> tuple[float, bool]:
+    """Return when a stall ended, and whether it is still open at the end of the log.
+
+    It ends at the next boundary, if that comes before the server would have complained again. Otherwise it ends with
+    the last complaint.
+    """
+    next_index = bisect_right(boundaries, complaint.until)
+    next_boundary = boundaries[next_index] if next_index < len(boundaries) else inf
+    if min(next_boundary, complaint.until + _STALL_REPEATS) > log_end:
+        return log_end, True
+    if next_boundary - complaint.until <= _STALL_REPEATS:
+        return next_boundary, False
+    return complaint.until, False
+
+
+def _last_contact(node: str, complained_at: float, too_few: Sequence[Outage], peer_logs: Witnesses) -> float:
+    """Estimate when a server lost its quorum: a fixed delay before its complaint, unless other logs show it better."""
+    estimate = complained_at - _STALL_DELAY
     # a follower hears only its leader, so it complains sooner if that one goes last
-    at = bisect_right(too_few, complained_at, key=lambda each: each.at)
-    if at and too_few[at - 1].at > usual:
-        return too_few[at - 1].at
-    elections = witnesses.elections_in(usual, complained_at)
-    taken = (at - _FIRST_ELECTION for at, winner, former in elections if former == node != winner)
-    return min(usual, next(taken, usual))
+    earlier_outages = bisect_right(too_few, complained_at, key=_AT)
+    if earlier_outages and too_few[earlier_outages - 1].at > estimate:
+        return too_few[earlier_outages - 1].at
+    for election in peer_logs.elections_in(estimate, complained_at):
+        has_lost_stream = election.former_leader == node and election.winner != node
+        if has_lost_stream:
+            return min(estimate, election.at - _FIRST_ELECTION)
+    return estimate

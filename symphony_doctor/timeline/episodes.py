@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
@@ -23,11 +24,11 @@ from symphony_doctor.timeline.outages import SHORTEST, has_witnesses, outages_of
 _AFTERMATH: Final = 15.0
 """Seconds after an episode in which elections still belong to it."""
 
-_BEFORE: Final = 60.0
+_LEAD_TIME: Final = 60.0
 """Seconds before an absence in which a full disk or a repair counts as its begin."""
 
-_NEXT_RESTART: Final = 600.0
-_SAME: Final = 3.0
+_MAX_SECONDS_BETWEEN_RESTARTS: Final = 600.0
+_SAME_EVENT: Final = 3.0
 """Seconds within which the times of one event agree on all nodes, estimates included."""
 
 _CAUSES: Final = frozenset({EventKind.DISK_FULL, EventKind.REPAIR})
@@ -40,60 +41,98 @@ _AS_EVENTS: Final = {
 
 
 def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[Event] = ()) -> Timeline:
-    """Return the episodes that reach into a period, in Unix seconds."""
+    """Return what the logs show of a cluster between two Unix times, grouped into episodes.
+
+    The absences of nodes give the outages. Those that overlap form an episode, which also gets the elections, reloads
+    and ``repairs`` of its time. An episode is included if any part of it lies within the period.
+    """
     histories = histories_of(cluster)
-    witnesses = Witnesses(histories)
-    down = [_with_container(one, each) for each in histories for one in down_periods(each, witnesses)]
-    down += unlogged_periods(histories, witnesses)
-    too_few = list(without_majority(down, len(histories)))
-    stalled = (one for each in histories for one in stalled_periods(each, down, too_few, witnesses))
-    absences = sorted((*down, *stalled), key=attrgetter("at"))
-    outages = outages_of(histories, absences, witnesses)
-    absences = list(_named(absences, histories))
-    drafts = _drafts(absences, outages)
-    events = sorted((*_events(histories, witnesses), *repairs), key=attrgetter("at"))
-    episodes = _with_rolling_restarts(sorted(_episodes(drafts, events), key=attrgetter("at")))
-    within = (each for each in episodes if each.until >= since and each.at <= until)
+    peer_logs = Witnesses(histories)
+    absences = _all_absences(histories, peer_logs)
+    outages = outages_of(histories, absences, peer_logs)
+    absences = list(_with_cut_off_nodes(absences, histories))
+    events = sorted((*_instant_events(histories, peer_logs), *repairs), key=attrgetter("at"))
+    episodes = sorted(_episodes(_drafts(absences, outages), events), key=attrgetter("at"))
+    episodes = _with_rolling_restarts(episodes)
+    episodes_in_period = tuple(episode for episode in episodes if episode.until >= since and episode.at <= until)
+    lanes = tuple(map(_lane_with_gaps, histories))
+    return Timeline(since, until, lanes, episodes_in_period, tuple(_still_absent(cluster, lanes, absences, until)))
+
+
+def _all_absences(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> list[Absence]:
+    """Return the periods in which any node was down, unreachable or without a quorum, sorted by their begin."""
+    down: list[Absence] = []
+    for history in histories:
+        down += (_with_container(absence, history) for absence in down_periods(history, peer_logs))
+    down += unlogged_periods(histories, peer_logs)
+    majority_down = list(without_majority(down, len(histories)))
+    stalled: list[Absence] = []
+    for history in histories:
+        stalled += stalled_periods(history, down, majority_down, peer_logs)
+    return sorted((*down, *stalled), key=attrgetter("at"))
+
+
+def _lane_with_gaps(history: NodeHistory) -> Lane:
+    """Return a node's lane with the periods in which journald has dropped its lines."""
     # journald drops lines for up to 30 s, and those of systemd itself still pass
-    gaps = ([(min(one.at, one.until - 30), one.until) for one in each.of(EntryKind.SUPPRESSED)] for each in histories)
-    lanes = tuple(replace(each.lane, suppressed=tuple(its)) for each, its in zip(histories, gaps, strict=True))
-    return Timeline(since, until, lanes, tuple(within), tuple(_still_absent(cluster, lanes, absences, until)))
+    gaps = tuple((min(entry.at, entry.until - 30), entry.until) for entry in history.of(EntryKind.SUPPRESSED))
+    return replace(history.lane, suppressed=gaps)
 
 
 def _still_absent(cluster: Cluster, lanes: Sequence[Lane], absences: Sequence[Absence], until: float) -> Iterator[str]:
-    """Yield the nodes whose absence lasts to the end of a log, or that are down or cut off from the rest now."""
-    ends = {each.covered[1] for each in lanes if each.covered}
-    lasting = (each for each in absences if each.is_open and each.is_whole and each.at <= until and each.until in ends)
-    logged = {each.node: each.cause.kind for each in lasting if each.cause.kind is not EventKind.NO_QUORUM}
-    has_routes = any(items_of(node.routes) for node in cluster.nodes)
+    """Yield the names of the nodes that are still absent at ``until``, the end of the timeline.
+
+    A node is if a log ends during its absence, unless it has routes again. If the timeline reaches the present, a node
+    also is if it is down, or has no route while others have some.
+    """
+    log_ends = {lane.covered[1] for lane in lanes if lane.covered}
+    cause_by_absent_node = {}
+    for absence in absences:
+        lasts_to_end_of_log = absence.is_open and absence.at <= until and absence.until in log_ends
+        if lasts_to_end_of_log and absence.is_whole and absence.cause.kind is not EventKind.NO_QUORUM:
+            cause_by_absent_node[absence.node] = absence.cause.kind
+    has_any_node_routes = any(items_of(node.routes) for node in cluster.nodes)
+    reaches_present = until >= cluster.observed_at
     for node in cluster.nodes:
         # a log shows neither the return of a peer at another address, nor that each new route is rejected
-        peers = {each.remote_name for each in items_of(node.routes)}
-        is_gone = node.is_down or (has_routes and isinstance(node.routes, Seen) and not peers)
-        is_disabled = logged.get(node.name) is EventKind.JETSTREAM_DISABLED
-        if is_disabled or (node.name in logged and not peers) or (is_gone and until >= cluster.observed_at):
+        has_routes = bool(items_of(node.routes))
+        is_cut_off = has_any_node_routes and isinstance(node.routes, Seen) and not has_routes
+        is_absent_now = node.is_down or is_cut_off
+        is_absent_by_log = node.name in cause_by_absent_node and not has_routes
+        lacks_jetstream = cause_by_absent_node.get(node.name) is EventKind.JETSTREAM_DISABLED
+        if lacks_jetstream or is_absent_by_log or (is_absent_now and reaches_present):
             yield node.name
 
 
 def _with_container(absence: Absence, history: NodeHistory) -> Absence:
     """Take the reason of a kill from the last exit of the node's container."""
-    ended = history.node.pod.value.last_exit if isinstance(history.node.pod, Seen) else None
-    if ended and ended.out_of_memory and ended.at and absence.at - _SAME <= ended.at <= absence.until + _SAME:
-        return replace(absence, cause=Event(min(ended.at, absence.at), EventKind.OUT_OF_MEMORY, absence.node))
+    last_exit = history.node.pod.value.last_exit if isinstance(history.node.pod, Seen) else None
+    if (
+        last_exit
+        and last_exit.out_of_memory
+        and last_exit.at
+        and absence.at - _SAME_EVENT <= last_exit.at <= absence.until + _SAME_EVENT
+    ):
+        return replace(absence, cause=Event(min(last_exit.at, absence.at), EventKind.OUT_OF_MEMORY, absence.node))
     return absence
 
 
-def _named(absences: Sequence[Absence], histories: Sequence[NodeHistory]) -> Iterator[Absence]:
-    """Call a node without a quorum cut off if the others still had one."""
-    lost = list(without_majority(absences, len(histories)))
-    for each in absences:
-        at = bisect_right(lost, each.at + _SAME / 2, key=attrgetter("at"))
-        is_alone = not (at and lost[at - 1].until > each.at) and has_witnesses(histories, each)
-        is_cut_off = is_alone and each.cause.kind is EventKind.NO_QUORUM
-        yield replace(each, cause=replace(each.cause, kind=EventKind.CUT_OFF)) if is_cut_off else each
+def _with_cut_off_nodes(absences: Sequence[Absence], histories: Sequence[NodeHistory]) -> Iterator[Absence]:
+    """Yield the absences, and rename the cause "no quorum" to "cut off" if the logs show that the others had one."""
+    outages = list(without_majority(absences, len(histories)))
+    for absence in absences:
+        earlier_outages = bisect_right(outages, absence.at + _SAME_EVENT / 2, key=attrgetter("at"))
+        is_during_outage = earlier_outages > 0 and outages[earlier_outages - 1].until > absence.at
+        others_had_quorum = not is_during_outage and has_witnesses(histories, absence)
+        if others_had_quorum and absence.cause.kind is EventKind.NO_QUORUM:
+            yield replace(absence, cause=replace(absence.cause, kind=EventKind.CUT_OFF))
+        else:
+            yield absence
 
 
-class _Draft(Struct):
+class _EpisodeDraft(Struct):
+    """An episode that is still being collected."""
+
     at: float
     until: float
     absences: list[Absence] = field(default_factory=list)
@@ -101,96 +140,144 @@ class _Draft(Struct):
     events: list[Event] = field(default_factory=list)
 
 
-def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_Draft]:
-    drafts: list[_Draft] = []
-    begins = {each.at for each in absences}
-    every: list[Absence | Outage] = [*absences, *outages]
-    for each in sorted(every, key=attrgetter("at")):
-        # a node that is lost after all was well again has a cause of its own
-        if not drafts or each.at > drafts[-1].until + (_SAME if each.at in begins else _AFTERMATH):
-            drafts.append(_Draft(each.at, each.until))
+def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_EpisodeDraft]:
+    """Group the absences and outages that overlap or closely follow each other, and return the groups by time."""
+    drafts: list[_EpisodeDraft] = []
+    absence_begins = {absence.at for absence in absences}
+    periods: list[Absence | Outage] = [*absences, *outages]
+    for period in sorted(periods, key=attrgetter("at")):
+        # a node that is lost after all was well again has a cause of its own; a late election does not
+        max_gap = _SAME_EVENT if period.at in absence_begins else _AFTERMATH
+        if not drafts or period.at > drafts[-1].until + max_gap:
+            drafts.append(_EpisodeDraft(period.at, period.until))
         draft = drafts[-1]
-        draft.until = max(draft.until, each.until)
-        if isinstance(each, Outage):
-            draft.outages.append(each)
-            continue
-        draft.absences.append(each)
-        draft.events += _begin_and_end(each, draft)
+        draft.until = max(draft.until, period.until)
+        if isinstance(period, Outage):
+            draft.outages.append(period)
+        else:
+            draft.absences.append(period)
+            draft.events += _begin_and_end(period, draft)
     return drafts
 
 
-def _begin_and_end(absence: Absence, draft: _Draft) -> list[Event]:
-    """Return the events of an absence; none for complaints that only follow from the trouble before them."""
+def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[Event]:
+    """Return the events that show an absence in its episode: its cause, and the node's return if that is known.
+
+    A running node's lack of a quorum gets no event if it only follows from the earlier trouble in the ``draft``.
+    """
     kind = absence.cause.kind
     is_brief = absence.until - absence.at < SHORTEST and not absence.is_open
-    is_known = any(each.at + _SAME / 2 < absence.at < each.until and each.scope is Scope.ALL for each in draft.outages)
-    if kind not in DOWN and draft.events and (is_brief or is_known):
+    total_outages = (outage for outage in draft.outages if outage.scope is Scope.ALL)
+    begins_during_outage = any(outage.at + _SAME_EVENT / 2 < absence.at < outage.until for outage in total_outages)
+    is_only_consequence = kind not in DOWN and draft.events and (is_brief or begins_during_outage)
+    if is_only_consequence:
         return []
     if absence.is_open or kind is EventKind.NO_QUORUM:
         return [absence.cause]
-    if kind in DOWN - {EventKind.LEFT}:
+    has_server_ended = kind in DOWN and kind is not EventKind.LEFT
+    if has_server_ended:
         return [absence.cause, Event(absence.until, EventKind.STARTED, absence.node)]
     return [absence.cause, Event(absence.until, EventKind.RETURNED, absence.node, absence.cause.detail)]
 
 
-def _events(histories: Sequence[NodeHistory], witnesses: Witnesses) -> Iterator[Event]:
-    """Yield the events that take no time."""
-    names = {each.node.peer_name: each.name for each in histories}
-    leader = Event(0.0, EventKind.ELECTION, "")
-    elections = ((entry.at, each, entry) for each in histories for entry in each.of(EntryKind.META_LEADER))
-    for at, history, entry in sorted(elections, key=lambda each: each[0]):
-        # a node that returns logs the leader that it finds
-        if (name := names.get(entry.about, "") if entry.about else history.name) not in {"", leader.node}:
-            leader = Event(at, EventKind.ELECTION, name)
-            yield leader
+def _instant_events(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Event]:
+    """Yield the events without a duration: changes of the meta leader, events of single nodes, and lost routes."""
+    yield from _meta_leader_changes(histories)
     for history in histories:
-        yield from _own_events(history)
-    for witness, entry in witnesses.closed:
-        if witnesses.reopened_at(witness, entry) != entry.at:
-            yield Event(entry.at, EventKind.ROUTE_LOST, witness, witnesses.peer_of(entry) or entry.about)
+        yield from _events_of_node(history)
+    for node, entry in peer_logs.closed:
+        was_only_duplicate = peer_logs.reopened_at(node, entry) == entry.at
+        if not was_only_duplicate:
+            yield Event(entry.at, EventKind.ROUTE_LOST, node, peer_logs.peer_of(entry) or entry.about)
 
 
-def _own_events(history: NodeHistory) -> Iterator[Event]:
+def _meta_leader_changes(histories: Sequence[NodeHistory]) -> Iterator[Event]:
+    """Yield one event for each new leader of the meta group. Every node logs it, and again when it returns."""
+    node_by_server_name = {history.node.peer_name: history.name for history in histories}
+    logged_leaders = []
+    for history in histories:
+        for entry in history.of(EntryKind.META_LEADER):
+            # the leader's own line names no server
+            name = node_by_server_name.get(entry.about, "") if entry.about else history.name
+            logged_leaders.append(Event(entry.at, EventKind.ELECTION, name))
+    present_leader = ""
+    for election in sorted(logged_leaders, key=attrgetter("at")):
+        if election.node and election.node != present_leader:
+            present_leader = election.node
+            yield election
+
+
+def _events_of_node(history: NodeHistory) -> Iterator[Event]:
+    """Yield a node's starts, reloads, deleted streams and full disks, and the last change of its nats.config.
+
+    The running server reports its last start and reload too. These count only if its log does not cover them.
+    """
     node = history.node
-    skew = clock_offset(history.node) or 0.0
+    skew = clock_offset(node) or 0.0
     for entry in history.entries:
         if entry.kind in _AS_EVENTS:
             yield Event(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
         elif entry.kind is EntryKind.READY:
             yield Event(entry.at, EventKind.STARTED, history.name)
     if isinstance(node.server, Seen):
-        started = node.server.value.started_at - skew
-        loaded = node.server.value.config_loaded_at - skew
-        if not history.covers(started + _SAME):
-            yield Event(started, EventKind.STARTED, history.name)
-        if loaded - started > _SAME and not history.covers(loaded):
-            yield Event(loaded, EventKind.RELOADED, history.name)
-    # the time of a copy is that of the copying
-    if isinstance(node.instance, Seen) and isinstance(node.nats_config, Seen) and node.nats_config.value.written_at:
+        started_at = node.server.value.started_at - skew
+        loaded_at = node.server.value.config_loaded_at - skew
+        if not history.covers(started_at + _SAME_EVENT):
+            yield Event(started_at, EventKind.STARTED, history.name)
+        was_reloaded = loaded_at - started_at > _SAME_EVENT
+        if was_reloaded and not history.covers(loaded_at):
+            yield Event(loaded_at, EventKind.RELOADED, history.name)
+    # in a copy of the directory, the time of the file would be that of the copying
+    is_original_directory = isinstance(node.instance, Seen)
+    if is_original_directory and isinstance(node.nats_config, Seen) and node.nats_config.value.written_at:
         yield Event(node.nats_config.value.written_at - skew, EventKind.FILE_CHANGED, history.name, "nats.config")
 
 
-def _episodes(drafts: list[_Draft], events: Iterable[Event]) -> Iterator[Episode]:
-    """Give each event to the draft that it falls into; the others become episodes of their own."""
-    loose: list[list[Event]] = []
+def _episodes(drafts: list[_EpisodeDraft], events: Iterable[Event]) -> Iterator[Episode]:
+    """Add each of the sorted ``events`` to the draft of its time, and yield the finished episodes, in no order.
+
+    Events outside all drafts become episodes of their own. Those that are related and close together share one.
+    """
+    quiet_episodes: list[list[Event]] = []
     for event in events:
-        lead = _BEFORE if event.kind in _CAUSES else _SAME if event.kind is EventKind.ROUTE_LOST else 0.0
-        at = bisect_right(drafts, event.at + lead, key=attrgetter("at"))
-        if at and event.at <= drafts[at - 1].until + (_AFTERMATH if event.kind in _FOLLOWING else 0.0):
-            if not _is_explained(event, drafts[at - 1]):
-                drafts[at - 1].events.append(event)
-        elif loose and event.at - loose[-1][-1].at < _BEFORE and _belongs_to(event, loose[-1][0]):
-            loose[-1].append(event)
+        draft = _draft_of(event, drafts)
+        if draft is not None:
+            if not _is_explained(event, draft):
+                draft.events.append(event)
+        elif quiet_episodes and _continues(event, quiet_episodes[-1]):
+            quiet_episodes[-1].append(event)
         else:
-            loose.append([event])
-    yield from (Episode(each[-1].at, tuple(each)) for each in loose)
-    for draft in drafts:
-        # a route can close just before the estimated begin of an absence, which stays first
-        ordered = sorted(draft.events, key=partial(_position, begin=draft.at if draft.absences else 0.0))
-        if not ordered or ordered[0].at > draft.at:
-            # a peer has forced an election without being absent
-            ordered.insert(0, Event(draft.at, EventKind.ELECTION, ""))
-        yield Episode(draft.until, tuple(ordered), tuple(draft.absences), tuple(draft.outages))
+            quiet_episodes.append([event])
+    for related_events in quiet_episodes:
+        yield Episode(related_events[-1].at, tuple(related_events))
+    yield from map(_finish_episode, drafts)
+
+
+def _draft_of(event: Event, drafts: list[_EpisodeDraft]) -> _EpisodeDraft | None:
+    """Return the draft that an event falls into, or ``None``. A cause may precede it, and a consequence follow it."""
+    if event.kind in _CAUSES:
+        seconds_before = _LEAD_TIME
+    elif event.kind is EventKind.ROUTE_LOST:
+        seconds_before = _SAME_EVENT
+    else:
+        seconds_before = 0.0
+    seconds_after = _AFTERMATH if event.kind in _FOLLOWING else 0.0
+    begun_count = bisect_right(drafts, event.at + seconds_before, key=attrgetter("at"))
+    if not begun_count:
+        return None
+    latest_draft = drafts[begun_count - 1]
+    return latest_draft if event.at <= latest_draft.until + seconds_after else None
+
+
+def _finish_episode(draft: _EpisodeDraft) -> Episode:
+    """Sort the events of a draft, and return it as an episode that begins with its cause."""
+    # a route can close just before the estimated begin of an absence, which stays first
+    begin = draft.at if draft.absences else 0.0
+    events = sorted(draft.events, key=partial(_position, begin=begin))
+    if not events or events[0].at > draft.at:
+        # nothing explains the begin: a peer has forced an election without being absent
+        events.insert(0, Event(draft.at, EventKind.ELECTION, ""))
+    return Episode(draft.until, tuple(events), tuple(draft.absences), tuple(draft.outages))
 
 
 def _position(event: Event, begin: float) -> float:
@@ -200,31 +287,57 @@ def _position(event: Event, begin: float) -> float:
 _FOLLOWING: Final = frozenset({EventKind.ELECTION, EventKind.ROUTE_LOST, EventKind.STARTED, EventKind.REPAIR})
 
 
-def _belongs_to(event: Event, first: Event) -> bool:
-    return event.kind is first.kind or (first.kind is EventKind.STARTED and event.kind in _FOLLOWING - _CAUSES)
+def _continues(event: Event, earlier_events: list[Event]) -> bool:
+    """Tell whether an event soon follows some others, and is of their kind or a consequence of their start."""
+    first = earlier_events[0]
+    is_soon = event.at - earlier_events[-1].at < _LEAD_TIME
+    follows_start = first.kind is EventKind.STARTED and event.kind in _FOLLOWING - _CAUSES
+    return is_soon and (event.kind is first.kind or follows_start)
 
 
-def _is_explained(event: Event, draft: _Draft) -> bool:
-    """Tell whether an event only repeats an absence."""
+def _is_explained(event: Event, draft: _EpisodeDraft) -> bool:
+    """Tell whether a start or a lost route only repeats what an absence in the draft shows already."""
     if event.kind is EventKind.STARTED:
-        return any(each.node == event.node and abs(each.until - event.at) < _SAME for each in draft.absences)
-    # the routes that a node without a quorum has lost tell whether it still reached some peers
-    is_of_cut_off = {(each.cause.kind, each.node == event.node) for each in draft.absences} == {
-        (EventKind.CUT_OFF, True)
-    }
-    return event.kind is EventKind.ROUTE_LOST and bool(draft.absences) and not is_of_cut_off
+        returns = (absence.until for absence in draft.absences if absence.node == event.node)
+        return any(abs(returned_at - event.at) < _SAME_EVENT for returned_at in returns)
+    if event.kind is not EventKind.ROUTE_LOST or not draft.absences:
+        return False
+    # the routes that a node without a quorum has lost show whether it still reached some peers
+    is_only_this_node_cut_off = all(
+        absence.cause.kind is EventKind.CUT_OFF and absence.node == event.node for absence in draft.absences
+    )
+    return not is_only_this_node_cut_off
 
 
 def _with_rolling_restarts(episodes: Iterable[Episode]) -> list[Episode]:
-    """Join the restarts of different nodes that follow each other without an outage."""
-    found: list[Episode] = []
-    for each in episodes:
-        at = next((at for at in range(len(found) - 1, max(-1, len(found) - 4), -1) if found[at].absences), None)
-        if at is not None and each.absences and each.at - found[at].until < _NEXT_RESTART:
-            events = tuple(event for one in (*found[at:], each) for event in one.events)
-            joined = Episode(each.until, events, found[at].absences + each.absences, found[at].outages + each.outages)
-            if joined.is_rolling_restart and len({one.node for one in joined.absences}) == len(joined.absences):
-                found[at:] = [joined]
-                continue
-        found.append(each)
-    return found
+    """Join the restarts of different nodes that follow each other without an outage into one episode."""
+    joined_episodes: list[Episode] = []
+    for episode in episodes:
+        index = _index_of_recent_absence(joined_episodes)
+        rolling_restart = None if index is None else _as_rolling_restart(joined_episodes[index:], episode)
+        if rolling_restart is None:
+            joined_episodes.append(episode)
+        else:
+            joined_episodes[index:] = [rolling_restart]
+    return joined_episodes
+
+
+def _index_of_recent_absence(episodes: list[Episode]) -> int | None:
+    """Return the position of the last episode with an absence, if it is among the last three; else ``None``."""
+    last_positions = range(max(0, len(episodes) - 3), len(episodes))
+    return max((index for index in last_positions if episodes[index].absences), default=None)
+
+
+def _as_rolling_restart(earlier: list[Episode], episode: Episode) -> Episode | None:
+    """Join an episode with the ``earlier`` ones, of which only the first has absences, if they are a rolling restart.
+
+    Return ``None`` if they are not, if they are too far apart, or if a node would be absent twice.
+    """
+    previous_restart = earlier[0]
+    if not episode.absences or episode.at - previous_restart.until >= _MAX_SECONDS_BETWEEN_RESTARTS:
+        return None
+    events = tuple(chain.from_iterable(part.events for part in (*earlier, episode)))
+    absences = previous_restart.absences + episode.absences
+    joined = Episode(episode.until, events, absences, previous_restart.outages + episode.outages)
+    is_each_node_absent_once = len({absence.node for absence in absences}) == len(absences)
+    return joined if joined.is_rolling_restart and is_each_node_absent_once else None

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import groupby
+from itertools import groupby, product
+from math import floor
 from operator import attrgetter, itemgetter
 from statistics import median
 from typing import Final
@@ -24,11 +25,11 @@ from symphony_doctor.model.log_history import OF_HOST, EntryKind, HistoryEntry
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.timeline import Lane
 
-_ZONE_STEP: Final = 900.0
-_WIDEST_ZONE: Final = 26 * 3600.0
-_TOLERANCE: Final = 3.0
-_LEAST_SKEW: Final = 0.5
-_ELECTIONS: Final = 40
+_ZONE_STEP_SECONDS: Final = 900.0
+_MAX_ZONE_SECONDS: Final = 26 * 3600.0
+_TOLERANCE_SECONDS: Final = 3.0
+_MIN_SKEW_SECONDS: Final = 0.5
+_MAX_ELECTIONS: Final = 40
 """The latest elections of a log that are compared."""
 
 
@@ -47,53 +48,79 @@ class NodeHistory(Struct, frozen=True):
 
     def of(self, *kinds: EntryKind) -> list[HistoryEntry]:
         """Return the entries of some kinds."""
-        return [each for each in self.entries if each.kind in kinds]
+        return [entry for entry in self.entries if entry.kind in kinds]
 
-    def covers(self, at: float) -> bool:
+    def covers(self, moment: float) -> bool:
         """Tell whether a log of the node covers a moment."""
-        return self.lane.covered is not None and self.lane.covered[0] <= at <= self.lane.covered[1]
+        return self.lane.covered is not None and self.lane.covered[0] <= moment <= self.lane.covered[1]
 
 
 def histories_of(cluster: Cluster) -> list[NodeHistory]:
-    """Return the history of each node."""
-    every = [_history(node, cluster.observed_at) for node in cluster.nodes]
-    logged = [each for each in every if each.entries]
-    reference = next((each for each in logged if each.is_anchored), logged[0] if logged else None)
-    return [each if each.is_anchored or reference in (None, each) else _aligned(each, reference) for each in every]
+    """Return the history of each node on one clock. A history whose clock was not measured is aligned with another."""
+    histories = [_history_of_node(node, cluster.observed_at) for node in cluster.nodes]
+    with_entries = [history for history in histories if history.entries]
+    if not with_entries:
+        return histories
+    reference = next((history for history in with_entries if history.is_anchored), with_entries[0])
+    return [
+        history if history.is_anchored or history == reference else _aligned_with(history, reference)
+        for history in histories
+    ]
 
 
 def clock_offset(node: Node) -> float | None:
-    """Return the seconds by which the clock of a node is ahead; ``None`` if it was not measured."""
-    measured = next((each.value for each in (node.server, node.ping) if isinstance(each, Seen)), None)
+    """Return the seconds by which a node's clock is ahead: 0 if within the error of measuring, ``None`` if unknown."""
+    measured = next((answer.value for answer in (node.server, node.ping) if isinstance(answer, Seen)), None)
     if measured is None:
         return None
-    return measured.clock_offset if abs(measured.clock_offset) > _LEAST_SKEW + measured.round_trip / 2 else 0.0
+    is_significant = abs(measured.clock_offset) > _MIN_SKEW_SECONDS + measured.round_trip / 2
+    return measured.clock_offset if is_significant else 0.0
 
 
-def _history(node: Node, now: float) -> NodeHistory:
+def _history_of_node(node: Node, now: float) -> NodeHistory:
+    """Merge the entries of all logs of a node, corrected for their time zone and for the skew of its clock.
+
+    The lane of the result has the period that the logs cover, or the reason why there is no usable log.
+    """
     if isinstance(node.log, Missing):
         why = f"use {node_options('--ssh')}, or --log NAME=FILE" if node.directory is None else node.log.why
         return NodeHistory(node, Lane(node.name, None, why))
     logs = [log for log in node.log.value if log.history is not None and log.last_at is not None]
     if not logs:
-        is_old = any(log.history is None for log in node.log.value)
-        return NodeHistory(node, Lane(node.name, None, "the bundle is too old" if is_old else "its log has no times"))
+        is_from_old_bundle = any(log.history is None for log in node.log.value)
+        why = "the bundle is too old" if is_from_old_bundle else "its log has no times"
+        return NodeHistory(node, Lane(node.name, None, why))
     skew = clock_offset(node)
-    shifts = {log: _zone_shift(log, node) - (skew or 0.0) for log in logs}
-    entries = (entry for log in logs if log.history for entry in _shifted(log.history.entries, shifts[log]))
-    # journald can reach further back than the file with the server's own lines
-    main = max(
-        logs, key=lambda log: sum(each.kind not in OF_HOST for each in log.history.entries) if log.history else 0
-    )
-    first = max(main.first_at or 0.0, (main.history and main.history.since) or 0.0) + shifts[main]
-    last = max((log.last_at or 0.0) + shifts[log] for log in logs)
+    shift_by_log = {log: _zone_shift(log, node) - (skew or 0.0) for log in logs}
+    entries: list[HistoryEntry] = []
+    for log in logs:
+        if log.history:
+            entries += _shifted(log.history.entries, shift_by_log[log])
+    entries.sort(key=attrgetter("at"))
+    return NodeHistory(node, _lane_of(node, logs, shift_by_log, now), tuple(entries), is_anchored=skew is not None)
+
+
+def _lane_of(node: Node, logs: list[Log], shift_by_log: dict[Log, float], now: float) -> Lane:
+    """Return the period that a node's logs cover. It lasts until ``now`` if they are known to be up to date."""
+    # journald can reach further back than the file with the server's own lines, so that file decides the begin
+    main_log = max(logs, key=_count_server_entries)
+    history_since = main_log.history.since if main_log.history else None
+    begin = max(main_log.first_at or 0.0, history_since or 0.0) + shift_by_log[main_log]
+    last_line_at = max((log.last_at or 0.0) + shift_by_log[log] for log in logs)
     # a server writes nothing while all is well, but nobody knows what followed the end of a copy
-    is_current = main.is_original or (node.is_down and main.stopped) or _start_shift(main, node) is not None
-    lane = Lane(node.name, (first, max(last, now) if is_current else last), shift=shifts[main])
-    return NodeHistory(node, lane, tuple(sorted(entries, key=attrgetter("at"))), is_anchored=skew is not None)
+    shows_final_stop = node.is_down and main_log.stopped
+    shows_present_start = _start_shift(main_log, node) is not None
+    is_up_to_date = main_log.is_original or shows_final_stop or shows_present_start
+    end = max(last_line_at, now) if is_up_to_date else last_line_at
+    return Lane(node.name, (begin, end), shift=shift_by_log[main_log])
+
+
+def _count_server_entries(log: Log) -> int:
+    return sum(entry.kind not in OF_HOST for entry in log.history.entries) if log.history else 0
 
 
 def _zone_shift(log: Log, node: Node) -> float:
+    """Return the seconds that turn a log's local time into UTC, by its last start or its file's time; 0 if unknown."""
     shift = _start_shift(log, node)
     if shift is None and log.is_original and log.history and log.history.written_at and log.last_at:
         shift = _as_zone(log.history.written_at - log.last_at)
@@ -108,32 +135,52 @@ def _start_shift(log: Log, node: Node) -> float | None:
 
 
 def _as_zone(seconds: float) -> float | None:
-    zone = round(seconds / _ZONE_STEP) * _ZONE_STEP
-    return zone if abs(seconds - zone) <= _TOLERANCE and abs(zone) <= _WIDEST_ZONE else None
+    """Round a time difference to the offset of a time zone, or return ``None`` if it is not close to one."""
+    zone = round(seconds / _ZONE_STEP_SECONDS) * _ZONE_STEP_SECONDS
+    return zone if abs(seconds - zone) <= _TOLERANCE_SECONDS and abs(zone) <= _MAX_ZONE_SECONDS else None
 
 
 def _shifted(entries: Iterable[HistoryEntry], shift: float) -> Iterator[HistoryEntry]:
-    return (replace(each, at=each.at + shift, until=each.until + shift) if shift else each for each in entries)
+    return (replace(entry, at=entry.at + shift, until=entry.until + shift) if shift else entry for entry in entries)
 
 
-def _aligned(history: NodeHistory, reference: NodeHistory | None) -> NodeHistory:
-    if reference is None or history.lane.covered is None:
+def _aligned_with(history: NodeHistory, reference: NodeHistory) -> NodeHistory:
+    """Shift a history to the clock of ``reference``, if the elections in both logs show that the clocks differ."""
+    if history.lane.covered is None:
         return history
-    theirs = _elections(reference)
-    apart = [other - at for leader, at in _elections(history) for name, other in theirs if name == leader]
-    # each difference counts for both seconds next to it
-    votes = Counter(int(each // 1) + step for each in apart if abs(each) <= _WIDEST_ZONE for step in (0, 1))
-    best = max(votes, key=lambda second: (votes[second], -abs(second)), default=0)
-    # a single pair can be two elections of the same node
-    if abs(best) <= 1 or (votes[best] - votes[0] <= 1 and not _as_zone(best)):
+    shift = _shift_by_elections(history, reference)
+    if shift is None:
         return history
-    shift = median(each for each in apart if best - 1 <= each < best + 1)
-    first, last = history.lane.covered
-    lane = replace(history.lane, covered=(first + shift, last + shift), shift=history.lane.shift + shift)
+    begin, end = history.lane.covered
+    lane = replace(history.lane, covered=(begin + shift, end + shift), shift=history.lane.shift + shift)
     return replace(history, lane=lane, entries=tuple(_shifted(history.entries, shift)))
 
 
-def _elections(history: NodeHistory) -> list[tuple[str, float]]:
-    """Return the changes of the leader. A server that returns logs the same leader again."""
-    leaders = ((each.about or history.node.peer_name, each.at) for each in history.of(EntryKind.META_LEADER))
-    return [next(alike) for _, alike in groupby(leaders, key=itemgetter(0))][-_ELECTIONS:]
+def _shift_by_elections(history: NodeHistory, reference: NodeHistory) -> float | None:
+    """Return the seconds by which the clock of ``reference`` is ahead, or ``None`` without clear evidence of that.
+
+    All nodes log an election of the meta leader at the same moment. So of the time differences between all pairs of
+    elections with the same winner, the most frequent one is the difference of the clocks.
+    """
+    pairs = product(_leader_changes(history), _leader_changes(reference))
+    differences = [other_time - time for (leader, time), (other_leader, other_time) in pairs if leader == other_leader]
+    pairs_per_second: Counter[int] = Counter()
+    for difference in differences:
+        if abs(difference) <= _MAX_ZONE_SECONDS:
+            # each difference counts for both whole seconds next to it
+            pairs_per_second.update((floor(difference), floor(difference) + 1))
+    commonest = max(pairs_per_second, key=lambda second: (pairs_per_second[second], -abs(second)), default=0)
+    if abs(commonest) <= 1:
+        return None  # the clocks agree
+    # a single pair can be two different elections of the same node, unless it is exactly a time zone apart
+    lead_over_no_shift = pairs_per_second[commonest] - pairs_per_second[0]
+    if lead_over_no_shift <= 1 and not _as_zone(commonest):
+        return None
+    return median(difference for difference in differences if commonest - 1 <= difference < commonest + 1)
+
+
+def _leader_changes(history: NodeHistory) -> list[tuple[str, float]]:
+    """Return the new meta leader and the time of the latest changes. A server that returns logs the same one again."""
+    leaders = ((entry.about or history.node.peer_name, entry.at) for entry in history.of(EntryKind.META_LEADER))
+    changes = [next(repetitions) for _, repetitions in groupby(leaders, key=itemgetter(0))]
+    return changes[-_MAX_ELECTIONS:]

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,106 +22,148 @@ from symphony_doctor.timeline.log_clocks import NodeHistory
 SHORTEST: Final = timing.ELECTION_TIMEOUT_MIN
 """Seconds from which on a pause of writes is an outage. A handover takes less, an election at least that."""
 
+_WIDEST_SCOPE_FIRST: Final = (Scope.ALL, Scope.NODE, Scope.STREAMS)
 
-def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], witnesses: Witnesses) -> list[Outage]:
-    """Return the outages by time. They do not overlap."""
-    lost = list(without_majority(absences, len(histories)))
-    certain = without_majority([each for each in absences if each.is_whole], len(histories))
-    found = [
-        *(replace(each, until=_first_election(each.until, witnesses), scope=Scope.ALL) for each in certain),
-        *_unwitnessed(histories, absences),
-        *(replace(each, until=_last_election(each.until, witnesses)) for each in lost),
-        *(Outage(each.at, _replaced_at(each, witnesses), Scope.STREAMS) for each in absences),
+
+class _PresenceChange(NamedTuple):
+    """The begin or the end of an absence."""
+
+    at: float
+    is_return: bool
+    absence: Absence
+
+
+def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], peer_logs: Witnesses) -> list[Outage]:
+    """Return the periods in which writes failed, sorted by time and without overlaps. Very short pauses are left out.
+
+    All writes fail while a majority is wholly absent, and until the first election after that. Some streams fail until
+    their own election, also after only their leader was lost or deposed.
+    """
+    node_count = len(histories)
+    whole_absences = [absence for absence in absences if absence.is_whole]
+    outages = [
+        replace(outage, until=_first_election(outage.until, peer_logs), scope=Scope.ALL)
+        for outage in without_majority(whole_absences, node_count)
     ]
-    for entry in (entry for each in histories for entry in each.of(EntryKind.DEPOSED)):
-        elected = witnesses.elections_in(entry.at, entry.at + timing.ELECTION_ROUND)
-        found += [Outage(entry.at, at, Scope.STREAMS) for at, _, _ in elected[-1:]]
-    return [each for run in _runs(_flattened(found)) if run[-1].until - run[0].at >= SHORTEST for each in run]
+    outages += _unconfirmed_outages(histories, absences)
+    outages += [
+        replace(outage, until=_last_election(outage.until, peer_logs))
+        for outage in without_majority(absences, node_count)
+    ]
+    outages += (Outage(absence.at, _replaced_at(absence, peer_logs), Scope.STREAMS) for absence in absences)
+    outages += _outages_after_depositions(histories, peer_logs)
+    long_runs = (run for run in _contiguous_runs(_without_overlaps(outages)) if run[-1].until - run[0].at >= SHORTEST)
+    return list(chain.from_iterable(long_runs))
+
+
+def _outages_after_depositions(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Outage]:
+    """Yield the period from each deposition of a running leader to the last election that followed it."""
+    for history in histories:
+        for entry in history.of(EntryKind.DEPOSED):
+            if elections := peer_logs.elections_in(entry.at, entry.at + timing.ELECTION_ROUND):
+                yield Outage(entry.at, elections[-1].at, Scope.STREAMS)
 
 
 def without_majority(absences: Iterable[Absence], size: int) -> Iterator[Outage]:
-    """Yield the periods in which at least half of the nodes were absent. An unknown node counts as present."""
-    changes = [(at, step, each) for each in absences for at, step in ((each.at, 1), (each.until, -1))]
-    absent: Counter[str] = Counter()
-    began = None
-    for at, step, absence in sorted(changes, key=lambda each: (each[0], -each[1])):
-        absent[absence.node] += step
-        is_lost = 2 * len(+absent) >= size
-        if is_lost and began is None:
-            began = at
-        elif not is_lost and began is not None:
-            yield Outage(began, at, Scope.STREAMS, is_open=absence.is_open)
-            began = None
+    """Yield the periods in which at least half of ``size`` nodes were absent. An unknown node counts as present."""
+    changes: list[_PresenceChange] = []
+    for absence in absences:
+        changes.append(_PresenceChange(absence.at, is_return=False, absence=absence))
+        changes.append(_PresenceChange(absence.until, is_return=True, absence=absence))
+    # at equal times a loss comes before a return, so that absences which touch leave no gap
+    changes.sort(key=attrgetter("at", "is_return"))
+    open_absences_by_node: Counter[str] = Counter()  # those of one node can overlap
+    began_at = None
+    for change in changes:
+        open_absences_by_node[change.absence.node] += -1 if change.is_return else 1
+        absent_count = sum(count > 0 for count in open_absences_by_node.values())
+        lacks_majority = 2 * absent_count >= size
+        if lacks_majority and began_at is None:
+            began_at = change.at
+        elif not lacks_majority and began_at is not None:
+            yield Outage(began_at, change.at, Scope.STREAMS, is_open=change.absence.is_open)
+            began_at = None
 
 
-def _unwitnessed(histories: Sequence[NodeHistory], absences: Iterable[Absence]) -> Iterator[Outage]:
+def _unconfirmed_outages(histories: Sequence[NodeHistory], absences: Iterable[Absence]) -> Iterator[Outage]:
     """Yield the periods in which a node had no quorum, and too few logs tell whether the others had one."""
-    for each in absences:
-        if each.cause.kind is EventKind.NO_QUORUM and not has_witnesses(histories, each):
-            yield Outage(each.at, each.until, Scope.NODE if each.is_whole else Scope.STREAMS, each.node, each.is_open)
+    for absence in absences:
+        if absence.cause.kind is EventKind.NO_QUORUM and not has_witnesses(histories, absence):
+            yield Outage(
+                absence.at,
+                absence.until,
+                Scope.NODE if absence.is_whole else Scope.STREAMS,
+                absence.node,
+                absence.is_open,
+            )
 
 
 def has_witnesses(histories: Sequence[NodeHistory], absence: Absence) -> bool:
     """Tell whether the logs of a majority cover the begin of an absence."""
-    return 2 * sum(each.covers(absence.at) for each in histories) > len(histories)
+    return 2 * sum(history.covers(absence.at) for history in histories) > len(histories)
 
 
-def _first_election(after: float, witnesses: Witnesses) -> float:
+def _first_election(after: float, peer_logs: Witnesses) -> float:
+    """Return the time of the first election soon after a return of the quorum, or that moment itself without one."""
     # the election that ends a node's absence is at its very end
-    elections = witnesses.elections_in(after - 0.001, after + timing.ELECTION)
-    return next((at for at, _, _ in elections), after)
+    elections = peer_logs.elections_in(after - 0.001, after + timing.ELECTION)
+    return elections[0].at if elections else after
 
 
-def _last_election(after: float, witnesses: Witnesses) -> float:
+def _last_election(after: float, peer_logs: Witnesses) -> float:
     """Return the end of the elections that follow a return of the quorum."""
-    last = _first_election(after, witnesses)
-    for at, _, former in witnesses.elections_in(last, after + timing.ELECTION):
-        # a stream without a known leader can be a new one
-        if at - (last if former else after) <= timing.ELECTION_ROUND:
-            last = at
-    return last
+    last_at = _first_election(after, peer_logs)
+    for election in peer_logs.elections_in(last_at, after + timing.ELECTION):
+        # a stream without a known leader can be a new one, so it counts only within the first round
+        round_began_at = last_at if election.former_leader else after
+        if election.at - round_began_at <= timing.ELECTION_ROUND:
+            last_at = election.at
+    return last_at
 
 
-def _replaced_at(absence: Absence, witnesses: Witnesses) -> float:
-    """Return when the streams that a node led had other leaders."""
+def _replaced_at(absence: Absence, peer_logs: Witnesses) -> float:
+    """Return the time of the last election that the absence of a node has caused; its begin if it caused none."""
+    # a server that is stopped hands its streams over, so only a sudden end leaves streams without a leader
     is_sudden = absence.cause.kind is not EventKind.STOPPED
-    return max(
-        (
-            at
-            for at, winner, former in witnesses.elections_in(absence.at, absence.at + 2 * timing.ELECTION_ROUND)
-            if (
-                former == absence.node
-                and at < absence.until + timing.ELECTION_ROUND
-                and (winner != former or is_sudden)
-            )
-            or (not former and is_sudden and winner != absence.node and at - absence.at <= timing.ELECTION_ROUND)
-        ),
-        default=absence.at,
-    )
+    election_times = []
+    for election in peer_logs.elections_in(absence.at, absence.at + 2 * timing.ELECTION_ROUND):
+        has_other_winner = election.winner != absence.node
+        if election.former_leader == absence.node:
+            is_during_absence = election.at < absence.until + timing.ELECTION_ROUND
+            is_caused = is_during_absence and (has_other_winner or is_sudden)
+        else:
+            # a stream whose former leader is unknown may have been led by this node
+            is_in_first_round = election.at - absence.at <= timing.ELECTION_ROUND
+            is_caused = not election.former_leader and is_sudden and has_other_winner and is_in_first_round
+        if is_caused:
+            election_times.append(election.at)
+    return max(election_times, default=absence.at)
 
 
-def _flattened(outages: Sequence[Outage]) -> Iterator[Outage]:
+def _without_overlaps(outages: Sequence[Outage]) -> Iterator[Outage]:
     """Cut outages into parts that do not overlap. Where they did, the widest scope remains."""
-    waiting = sorted(outages, key=attrgetter("at"), reverse=True)
-    active: list[Outage] = []
-    for begin, end in pairwise(sorted({at for each in outages for at in (each.at, each.until)})):
-        while waiting and waiting[-1].at <= begin:
-            active.append(waiting.pop())
-        if active := [each for each in active if each.until >= end]:
-            widest = min(active, key=lambda each: (Scope.ALL, Scope.NODE, Scope.STREAMS).index(each.scope))
+    boundaries = set(chain.from_iterable((outage.at, outage.until) for outage in outages))
+    not_begun = sorted(outages, key=attrgetter("at"), reverse=True)
+    ongoing: list[Outage] = []
+    for begin, end in pairwise(sorted(boundaries)):
+        while not_begun and not_begun[-1].at <= begin:
+            ongoing.append(not_begun.pop())
+        ongoing = [outage for outage in ongoing if outage.until >= end]
+        if ongoing:
+            widest = min(ongoing, key=lambda outage: _WIDEST_SCOPE_FIRST.index(outage.scope))
             yield replace(widest, at=begin, until=end, is_open=widest.is_open and widest.until == end)
 
 
-def _runs(parts: Iterable[Outage]) -> Iterator[list[Outage]]:
-    """Group parts that touch, and join those of one scope."""
+def _contiguous_runs(parts: Iterable[Outage]) -> Iterator[list[Outage]]:
+    """Yield the sorted ``parts`` in groups without a gap. Neighbours with the same scope and node become one outage."""
     run: list[Outage] = []
-    for each in parts:
-        if run and each.at > run[-1].until:
+    for part in parts:
+        if run and part.at > run[-1].until:
             yield run
             run = []
-        if run and (run[-1].scope, run[-1].node) == (each.scope, each.node):
-            run[-1] = replace(each, at=run[-1].at)
+        if run and (run[-1].scope, run[-1].node) == (part.scope, part.node):
+            run[-1] = replace(part, at=run[-1].at)
         else:
-            run.append(each)
+            run.append(part)
     if run:
         yield run
