@@ -113,7 +113,7 @@ def _candidates_in_shared_lists(
                 continue
             names = sorted(listener.node for listener in unreached if _may_belong_to(address, listener, probes))
             if not names:
-                continue
+                continue  # the port or the probe of this address rules out all these nodes
             # these nodes get one address each; any further address belongs to a node that was not examined
             assigned = [alias for alias, nodes in candidates.items() if unreached_nodes.issuperset(nodes)]
             if len(assigned) < len(unreached):

@@ -135,6 +135,7 @@ class _StreamMerger:
     """Merges the replicas of one stream after another. Most streams are on the same nodes, and share those sets."""
 
     def __init__(self, nodes: tuple[Node, ...], account_names: dict[str, str]) -> None:
+        """Note which servers have reported their streams, which decides whether an unlisted stream is gone."""
         self._account_names = account_names
         self._server_names = {node.name: node.server_name.value for node in nodes if isinstance(node.server_name, Seen)}
         self._reporting_nodes = {

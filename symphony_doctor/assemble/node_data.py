@@ -19,6 +19,7 @@ class NodeData:
     """The streams and accounts that follow from the nodes' files. Nodes with the same files share one value."""
 
     def __init__(self, nodes: Iterable[Node], listings: Iterable[StreamListing]) -> None:
+        """Choose the newest log of the meta group among the running nodes, and keep the listings of accounts."""
         # the log of a node that is down is out of date
         metas = (
             node.store.value.meta for node in nodes if isinstance(node.store, Seen) and isinstance(node.greeting, Seen)

@@ -68,6 +68,7 @@ class Adaptation:
     """Rewrites the hosts, ports and paths in a peer's nats.config for another node. Values that differ already stay."""
 
     def __init__(self, peer: Origin, node: Destination, file: str) -> None:
+        """Prepare the adaptation of the ``peer``'s nats.config for ``node``. ``file`` names it in errors."""
         self._peer = peer
         self._node = node
         self._file = file

@@ -185,18 +185,22 @@ class _Merger:
             self.take(("cluster", "listen"))
 
     def resolve_problems(self) -> None:
-        """Replace or remove each setting that the server refuses. Raises ``EditError`` if one stays."""
+        """Replace each setting that the server would refuse by the model's, or remove it if the model has none.
+
+        One setting is changed at a time, because each change moves the lines. Raise ``EditError`` if a problem stays.
+        """
         for _ in range(_MAX_PROBLEMS):
-            refused = [problem for problem in _problems_of(self.text) if not problem.warning]
+            errors = [problem for problem in _problems_of(self.text) if not problem.warning]
             # the model runs, so its server's version accepts what the model has
-            refused = [problem for problem in refused if problem.message not in self._accepted_problems()]
-            if not refused:
+            refusals = [error for error in errors if error.message not in self._accepted_problems()]
+            if not refusals:
                 return
-            before = self.text
-            if path := key_on_line(self.text, NATS, refused[0].position.line):
+            first_refusal = refusals[0]
+            text_before = self.text
+            if path := key_on_line(self.text, NATS, first_refusal.position.line):
                 self.take(path)
-            if self.text == before:
-                raise EditError(f"the server would refuse the result: {refused[0].message}")
+            if self.text == text_before:
+                raise EditError(f"the server would refuse the result: {first_refusal.message}")
         raise EditError("the server refuses too many of its settings")
 
     def _accepted_problems(self) -> set[str]:

@@ -74,6 +74,7 @@ class Witnesses:
     """The closed routes and the elections of stream leaders in the logs of all nodes, sorted by time."""
 
     def __init__(self, histories: Sequence[NodeHistory]) -> None:
+        """Collect the routes, the ends of servers and the elections from the histories of all nodes."""
         self._node_by_server_name = {history.node.peer_name: history.name for history in histories}
         self._server_by_host = _servers_by_host(histories)
         self._opened_routes = {history.name: history.of(EntryKind.ROUTE_OPENED) for history in histories}
