@@ -22,8 +22,8 @@ from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Po
 PROGRAM: Final = "Caddy"
 _PROXY: Final = re.compile(rb"^[ \t]*reverse_proxy\b", re.MULTILINE)
 _SCHEME: Final = re.compile(r"(?:(https?|h2c|tcp)(?:://|/))?(.+)")
-_PORTS: Final = {"https": 443}
-_STEADY: Final = frozenset({"ip_hash", "client_ip_hash", "cookie", "header", "first"})
+_DEFAULT_PORTS: Final = {"https": 443}
+_POLICIES_WITH_AFFINITY: Final = frozenset({"ip_hash", "client_ip_hash", "cookie", "header", "first"})
 
 
 class _Scope(Struct, frozen=True):
@@ -42,79 +42,129 @@ def is_caddyfile(data: bytes) -> bool:
     return _PROXY.search(data) is not None
 
 
-def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
-    """Read a Caddyfile. Raises ``FormatError`` with file and line."""
+def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
+    """Return a pool for each proxy in a Caddyfile. Raises ``FormatError`` with file and line."""
     tree = with_snippets(parse_tree(data, path), path)
-    options = next((each for each in tree if not each.words), Line((), 1))
-    rest = list(filter(_is_of_site, tree))
-    # the only site of a file needs no braces
-    only = Line(rest[0].words, rest[0].number, tuple(rest[1:])) if rest and rest[0].block is None else None
-    shared = tuple(caddy_listeners.of_site(only, options, path, show)) if only else ()
+    # the block of global options is the one without an address
+    global_options = next((line for line in tree if not line.words), Line((), 1))
+
+    def listeners_of(site: Line) -> tuple[ProxyListener, ...]:
+        return tuple(caddy_listeners.of_site(site, global_options, path, redact))
+
+    only_site = _site_without_braces(tree)
+    only_site_listeners = listeners_of(only_site) if only_site else ()
     pools: list[Pool] = []
     for line in tree:
-        if only is not None and _is_of_site(line):
-            scope = _Scope(" ".join(line.words), only, shared)
+        title = " ".join(line.words)
+        if only_site is not None and _is_of_site(line):
+            scope = _Scope(title, only_site, only_site_listeners)
         else:
-            scope = _Scope(" ".join(line.words), line, tuple(caddy_listeners.of_site(line, options, path, show)))
-        pools += _pools(line, scope, path, show)
+            scope = _Scope(title, line, listeners_of(line))
+        pools += _pools(line, scope, path, redact)
     return Balancing(PROGRAM, tuple(pools))
 
 
+def _site_without_braces(tree: tuple[Line, ...]) -> Line | None:
+    """Return the site of a file that omits its braces, as the only site of a file may; else ``None``."""
+    lines = list(filter(_is_of_site, tree))
+    if not lines or lines[0].block is not None:
+        return None
+    address, *directives = lines
+    return Line(address.words, address.number, tuple(directives))
+
+
 def _is_of_site(line: Line) -> bool:
+    """Tell whether a top-level line belongs to a site, and not to the global options, an import or a snippet."""
     return bool(line.words) and line.name != "import" and not line.name.startswith("(")
 
 
-def _pools(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> Iterator[Pool]:
-    scope = replace(scope, blocks=(*(scope.blocks or (scope.site,)), line) if line is not scope.site else (line,))
-    if line is not scope.site:
-        scope = replace(scope, path=caddy_listeners.path_within(line, scope.site, scope.path, show))
-    if line.name == "reverse_proxy" or (line.name == "proxy" and scope.layer is Layer.TCP):
-        yield _pool(line, scope, path, show)
+def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Iterator[Pool]:
+    """Yield a pool for each proxy in a line or in its nested blocks. ``scope`` is the context around the line."""
+    if line is scope.site:
+        scope = replace(scope, blocks=(line,))
+    else:
+        outer_blocks = scope.blocks or (scope.site,)
+        url_path = caddy_listeners.path_within(line, scope.site, scope.path, redact)
+        scope = replace(scope, blocks=(*outer_blocks, line), path=url_path)
+    is_proxy = line.name == "reverse_proxy" or (line.name == "proxy" and scope.layer is Layer.TCP)
+    if is_proxy:
+        yield _pool(line, scope, file, redact)
         return
-    for each in line.block or ():
+    for child in line.block or ():
         if line.name == "layer4":
-            scope = replace(scope, layer=Layer.TCP, listeners=tuple(caddy_listeners.of_layer4(each, path)), path=None)
-        yield from _pools(each, scope, path, show)
+            # each child of this block is a TCP server with its own addresses
+            listeners = tuple(caddy_listeners.of_layer4(child, file))
+            scope = replace(scope, layer=Layer.TCP, listeners=listeners, path=None)
+        yield from _pools(child, scope, file, redact)
 
 
-def _pool(line: Line, scope: _Scope, path: str, show: Callable[[str], str]) -> Pool:
-    where = f"{path}:{line.number}"
-    written = [(word, line.number) for word in line.words[1:] if not word.startswith(("/", "@", "*"))]
-    policy: Evidence[str] = Missing.of(Reason.NO_AFFINITY, where, "no lb_policy: Caddy chooses at random")
+def _pool(proxy: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Pool:
+    """Convert a proxy directive to a pool, whose only forwarding is that directive itself."""
+    where = f"{file}:{proxy.number}"
+    affinity = _affinity(proxy, file, redact)
+    servers = []
     open_ended = ""
-    for each in line.block or ():
-        match each.name:
-            case "to" | "upstream":
-                written += [(word, one.number) for one in (each, *each.named("dial")) for word in one.words[1:]]
-            case "dynamic":
-                open_ended = f"{path}:{each.number}: Caddy discovers its servers at run time"
-            case "lb_policy":
-                method = show(each.words[1]) if len(each.words) > 1 else ""
-                place = f"{path}:{each.number}"
-                words = f"lb_policy {method}"
-                policy = Seen(words, place) if method in _STEADY else Missing.of(Reason.NO_AFFINITY, place, words)
-            case _:
-                pass
-    if any("{" in word for word, _ in written):
-        open_ended = f"{where}: a server address contains a variable"
-    servers = tuple(_server(word, f"{path}:{number}", show) for word, number in written if "{" not in word)
-    title = f"reverse_proxy of {show(scope.title)}" if scope.title else "reverse_proxy"
+    for dynamic in proxy.named("dynamic"):
+        open_ended = f"{file}:{dynamic.number}: Caddy discovers its servers at run time"
+    for address, line_number in _addresses(proxy):
+        if "{" in address:
+            open_ended = f"{where}: a server address contains a variable"
+        else:
+            servers.append(_server(address, f"{file}:{line_number}", redact))
+    title = f"reverse_proxy of {redact(scope.title)}" if scope.title else "reverse_proxy"
     forwarding = Forwarding(
         title,
         where,
         scope.layer,
-        Seen((), where),
-        wrappers=caddy_settings.wrappers(line, path),
+        Seen((), where),  # Caddy passes WebSocket handshakes on by itself
+        wrappers=caddy_settings.wrappers(proxy, file),
         listeners=scope.listeners,
         path=scope.path,
-        timeouts=caddy_settings.timeouts(line, path),
-        policies=caddy_settings.policies(scope.blocks, path, show),
+        timeouts=caddy_settings.timeouts(proxy, file),
+        policies=caddy_settings.policies(scope.blocks, file, redact),
     )
-    return Pool(title, where, True, servers, policy, (forwarding,), open_ended)  # noqa: FBT003 - a positional field
+    return Pool(
+        title,
+        where,
+        named=True,
+        servers=tuple(servers),
+        affinity=affinity,
+        used_by=(forwarding,),
+        open_ended=open_ended,
+    )
 
 
-def _server(written: str, where: str, show: Callable[[str], str]) -> PoolServer:
+def _addresses(proxy: Line) -> Iterator[tuple[str, int]]:
+    """Yield each server address of a proxy with its line number: from its own line, ``to``, ``upstream``, ``dial``."""
+    for word in proxy.words[1:]:
+        is_matcher = word.startswith(("/", "@", "*"))
+        if not is_matcher:
+            yield word, proxy.number
+    for option in proxy.block or ():
+        if option.name in {"to", "upstream"}:
+            for line in (option, *option.named("dial")):
+                yield from ((word, line.number) for word in line.words[1:])
+
+
+def _affinity(proxy: Line, file: str, redact: Callable[[str], str]) -> Evidence[str]:
+    """Return the ``lb_policy`` of a proxy if it keeps a client on one server, else why not. The last one counts."""
+    affinity: Evidence[str]
+    affinity = Missing.of(Reason.NO_AFFINITY, f"{file}:{proxy.number}", "no lb_policy: Caddy chooses at random")
+    for line in proxy.named("lb_policy"):
+        policy = redact(line.words[1]) if len(line.words) > 1 else ""
+        where = f"{file}:{line.number}"
+        setting = f"lb_policy {policy}"
+        if policy in _POLICIES_WITH_AFFINITY:
+            affinity = Seen(setting, where)
+        else:
+            affinity = Missing.of(Reason.NO_AFFINITY, where, setting)
+    return affinity
+
+
+def _server(written: str, where: str, redact: Callable[[str], str]) -> PoolServer:
+    """Convert an address with an optional scheme to a server. A socket file has neither a host nor a port."""
     match = _SCHEME.fullmatch(written)
-    scheme, address = (match[1], match[2]) if match else ("", written)
-    split = host_port(address, _PORTS.get(scheme or "", 80)) if not written.startswith("unix/") else None
-    return PoolServer(show(address), split[0] if split else None, split[1] if split else None, where)
+    scheme, address = match.groups("") if match else ("", written)
+    split = None if written.startswith("unix/") else host_port(address, _DEFAULT_PORTS.get(scheme, 80))
+    host, port = split or (None, None)
+    return PoolServer(redact(address), host, port, where)

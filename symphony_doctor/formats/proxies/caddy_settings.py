@@ -12,59 +12,78 @@ from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.model.load_balancer import TimeoutSetting, Wrapper
 
 
-def timeouts(proxy: Line, path: str) -> Timeouts:
+def timeouts(proxy: Line, file: str) -> Timeouts:
     """Return the timeouts that end a forwarded connection. Caddy has no default for them."""
     options = list(_options(proxy))
-    for each in options:
-        if each.name == "import":
-            return Missing.of(Reason.NOT_IN_PROXY_FILE, f"{path}:{each.number}", "an import may set a timeout")
-    found = (
-        timeout(setting, "".join(each.words[1:2]), f"{path}:{each.number}")
-        for setting in (TimeoutSetting.READ_TIMEOUT, TimeoutSetting.STREAM_TIMEOUT)
-        for each in options
-        if each.name == setting
-    )
-    return together(*found, where=f"{path}:{proxy.number}")
+    for option in options:
+        if option.name == "import":
+            return Missing.of(Reason.NOT_IN_PROXY_FILE, f"{file}:{option.number}", "an import may set a timeout")
+    all_timeouts: list[Timeouts] = []
+    for setting in (TimeoutSetting.READ_TIMEOUT, TimeoutSetting.STREAM_TIMEOUT):
+        lines = [option for option in options if option.name == setting]
+        all_timeouts += [timeout(setting, line.first_argument, f"{file}:{line.number}") for line in lines]
+    return together(*all_timeouts, where=f"{file}:{proxy.number}")
 
 
-def wrappers(proxy: Line, path: str) -> tuple[tuple[Wrapper, str], ...]:
+def wrappers(proxy: Line, file: str) -> tuple[tuple[Wrapper, str], ...]:
     """Return the protocols that a proxy adds toward its servers. Each option that begins with ``tls`` turns TLS on."""
-    found: dict[Wrapper, str] = {}
-    for each in (proxy, *_options(proxy)):
-        has_addresses = each is proxy or each.name == "to"
-        if each.name.startswith("tls") or (has_addresses and any(word.startswith("https://") for word in each.words)):
-            found.setdefault(Wrapper.TLS, f"{path}:{each.number}")
-        elif each.name == "proxy_protocol":
-            found.setdefault(Wrapper.PROXY, f"{path}:{each.number}")
-    return tuple(found.items())
+    places: dict[Wrapper, str] = {}
+    for line in (proxy, *_options(proxy)):
+        has_addresses = line is proxy or line.name == "to"
+        if line.name.startswith("tls") or (has_addresses and any(word.startswith("https://") for word in line.words)):
+            places.setdefault(Wrapper.TLS, f"{file}:{line.number}")
+        elif line.name == "proxy_protocol":
+            places.setdefault(Wrapper.PROXY, f"{file}:{line.number}")
+    return tuple(places.items())
 
 
-def policies(blocks: Sequence[Line], path: str, show: Callable[[str], str]) -> Policies:
-    """Return the policies of the responses of a proxy. ``blocks`` lead from its site to the proxy itself."""
-    found: list[Policies] = []
-    for line in (each for block in blocks for each in block.block or ()):
-        if line.name == "import" and not found:
-            found.append(content_policy.unknown(f"{path}:{line.number}", "an import"))
-        if line.name not in {"header", "header_down"}:
+def policies(blocks: Sequence[Line], file: str, redact: Callable[[str], str]) -> Policies:
+    """Return the content security policies that Caddy adds to the start page of a proxy.
+
+    ``blocks`` are the nested blocks from its site down to the proxy itself. Their lines apply in that order.
+    """
+    headers: list[Policies] = []
+    for block in blocks:
+        for line in block.block or ():
+            if line.name == "import" and not headers:
+                headers.append(content_policy.unknown(f"{file}:{line.number}", "an import"))
+            elif line.name in {"header", "header_down"}:
+                headers = _after_header_directive(headers, line, file, redact)
+    proxy = blocks[-1]
+    return content_policy.joined(headers, f"{file}:{proxy.number}")
+
+
+def _after_header_directive(
+    headers: list[Policies], directive: Line, file: str, redact: Callable[[str], str]
+) -> list[Policies]:
+    """Return the policy headers of a response after a ``header`` or ``header_down`` directive has changed them.
+
+    A field with the prefix ``+`` adds a header, and one with ``?`` sets a default. Any other replaces the headers.
+    """
+    matcher = directive.first_argument if directive.first_argument.startswith(("/", "@", "*")) else ""
+    if matcher.startswith("/") and matcher not in {"/", "/*"}:
+        return headers  # the directive is for other paths than the start page
+    inline_words = directive.words[2:] if matcher else directive.words[1:]
+    for field in (Line(inline_words, directive.number), *(directive.block or ())):
+        header_name = field.name.lstrip("+-?>").removesuffix(":").lower()
+        if header_name != HEADER:
             continue
-        matcher = line.words[1] if line.words[1:] and line.words[1].startswith(("/", "@", "*")) else ""
-        for field in (Line(line.words[2 if matcher else 1 :], line.number), *(line.block or ())):
-            where = f"{path}:{field.number}"
-            if field.name.lstrip("+-?>").removesuffix(":").lower() != HEADER:
-                continue
-            if matcher.startswith("/") and matcher not in {"/", "/*"}:
-                continue  # for other paths than the start page
-            if matcher.startswith("@") or field.words[2:]:
-                found.append(content_policy.unknown(where, "a condition"))
-            elif not (field.name.startswith("?") and found):
-                # `header` writes before the proxy does, so `header_down` adds a second header
-                kept = found if field.name.startswith("+") or line.name == "header_down" else []
-                found = [*kept, *(content_policy.parse(value, where, show) for value in field.words[1:])]
-    return content_policy.joined(found, f"{path}:{blocks[-1].number}")
+        where = f"{file}:{field.number}"
+        values = field.words[1:]
+        is_conditional = matcher.startswith("@") or len(values) > 1
+        is_unneeded_default = field.name.startswith("?") and bool(headers)
+        if is_conditional:
+            headers = [*headers, content_policy.unknown(where, "a condition")]
+        elif not is_unneeded_default:
+            new_headers = [content_policy.parse(value, where, redact) for value in values]
+            # `header` writes before the proxy does, so `header_down` adds a second header
+            adds = field.name.startswith("+") or directive.name == "header_down"
+            headers = [*headers, *new_headers] if adds else new_headers
+    return headers
 
 
 def _options(proxy: Line) -> Iterator[Line]:
-    for each in proxy.block or ():
-        yield each
-        if each.name in {"transport", "upstream"}:
-            yield from each.block or ()
+    for option in proxy.block or ():
+        yield option
+        if option.name in {"transport", "upstream"}:
+            yield from option.block or ()

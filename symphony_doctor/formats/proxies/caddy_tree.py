@@ -30,69 +30,88 @@ class Line(Struct, frozen=True):
         """Return the first word; the block of global options has none."""
         return self.words[0] if self.words else ""
 
+    @property
+    def first_argument(self) -> str:
+        """Return the word after the name; empty if there is none."""
+        return self.words[1] if len(self.words) > 1 else ""
+
     def named(self, name: str) -> list[Line]:
         """Return the lines of the block that begin with a word."""
-        return [each for each in self.block or () if each.name == name]
+        return [line for line in self.block or () if line.name == name]
 
 
 def parse_tree(data: bytes, path: str) -> tuple[Line, ...]:
     """Parse a Caddyfile. Raises ``FormatError`` with file and line."""
-    return _block(_lines(data.decode("utf-8", "replace"), path), path, 0)
+    return _read_block(_lines(data.decode("utf-8", "replace"), path), path, 0)
 
 
 def with_snippets(tree: tuple[Line, ...], path: str) -> tuple[Line, ...]:
-    """Put each snippet where it is imported. Raises ``FormatError`` if snippets import each other without end."""
-    snippets = {each.name[1:-1]: each for each in tree if each.name.startswith("(")}
-    used: set[str] = set()
-    left = _MAX_LINES
+    """Replace each import of a snippet by its lines, and drop the definitions of the imported snippets.
+
+    A snippet is a top-level block with the name ``(NAME)``. Raises ``FormatError`` if snippets import each other
+    without end.
+    """
+    snippets = {line.name[1:-1]: line for line in tree if line.name.startswith("(")}
+    imported: set[str] = set()
+    remaining_lines = _MAX_LINES
 
     def expand(block: tuple[Line, ...], depth: int) -> Iterator[Line]:
-        nonlocal left
+        """Yield the lines of a block, with the imports in it and in its nested blocks replaced."""
+        nonlocal remaining_lines
         for line in block:
-            left -= 1
-            if left < 0 or depth > 2 * _DEPTH:
+            remaining_lines -= 1
+            if remaining_lines < 0 or depth > 2 * _DEPTH:
                 raise FormatError(Position(path, line.number, 1), "imports of a limited size", "more")
-            name = "".join(line.words[1:2])
-            if line.name == "import" and name in snippets:
-                used.add(f"({name})")
-                yield from expand(snippets[name].block or (), depth + 1)
+            if line.name == "import" and line.first_argument in snippets:
+                imported.add(f"({line.first_argument})")
+                yield from expand(snippets[line.first_argument].block or (), depth + 1)
+            elif line.block:
+                yield replace(line, block=tuple(expand(line.block, depth + 1)))
             else:
-                yield replace(line, block=tuple(expand(line.block, depth + 1))) if line.block else line
+                yield line
 
     expanded = tuple(expand(tree, 0))
-    return tuple(each for each in expanded if each.name not in used)
+    return tuple(line for line in expanded if line.name not in imported)
 
 
 def _lines(text: str, path: str) -> Iterator[tuple[int, tuple[str, ...]]]:
-    """Yield the words of each line with its number. A word in quotes can span lines."""
+    """Yield the number and the words of each line, without comments.
+
+    A word in quotes can span lines, and a backslash continues a line. The number is that of its beginning.
+    """
     words: list[str] = []
-    first = number = 1
+    line_start = number = 1
     for token in _TOKEN.findall(f"{text}\n"):
         is_quoted = token[0] in '"`'
         if is_quoted and len(token) == 1:
             raise FormatError(Position(path, number, 1), "the closing quote", "the end of the file")
         number += token.count("\n")
         if token == "\n":  # noqa: S105 - no secret
-            yield first, tuple(words)
+            yield line_start, tuple(words)
             words = []
-            first = number
+            line_start = number
         elif not token.startswith(("#", "\\\n")):
             words.append(token[1:-1] if is_quoted else token)
 
 
-def _block(lines: Iterator[tuple[int, tuple[str, ...]]], path: str, depth: int) -> tuple[Line, ...]:
-    found: list[Line] = []
+def _read_block(lines: Iterator[tuple[int, tuple[str, ...]]], path: str, depth: int) -> tuple[Line, ...]:
+    """Consume lines up to the brace that closes the current block, and return them with their nested blocks.
+
+    At ``depth`` 0, read to the end of the file. Raises ``FormatError`` for unbalanced braces or too deep nesting.
+    """
+    block: list[Line] = []
     for number, words in lines:
         if words == ("}",):
             if depth == 0:
                 raise FormatError(Position(path, number, 1), "balanced braces", '"}"')
-            return tuple(found)
+            return tuple(block)
         if words and words[-1] == "{":
             if depth > _DEPTH:
                 raise FormatError(Position(path, number, 1), f"at most {_DEPTH} nested blocks", "more")
-            found.append(Line(words[:-1], number, _block(lines, path, depth + 1)))
+            block.append(Line(words[:-1], number, _read_block(lines, path, depth + 1)))
         elif words:
-            found.append(Line(words, number))
+            block.append(Line(words, number))
     if depth:
-        raise FormatError(Position(path, found[-1].number if found else 1, 1), '"}"', "the end of the file")
-    return tuple(found)
+        last_number = block[-1].number if block else 1
+        raise FormatError(Position(path, last_number, 1), '"}"', "the end of the file")
+    return tuple(block)

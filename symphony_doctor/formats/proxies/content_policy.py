@@ -19,19 +19,22 @@ _VARIABLE: Final = re.compile(r"\$\{?\w+\}?|%\[[^\]]{0,200}\]|\{\{?[^{}]*\}\}?")
 _SOURCE: Final = re.compile(
     r"(?:[a-z]{1,16}:|(?:[a-z]{1,16}://)?[a-z0-9*.-]{1,253}(?::[0-9*]{1,5})?(?:/[\w./~-]*)?)", re.IGNORECASE
 )
-_SCOPES: Final = {each.value: each for each in PolicyScope}
-_KEYWORDS: Final = {each.value: each for each in PolicyKeyword}
+_SCOPES: Final = {scope.value: scope for scope in PolicyScope}
+_KEYWORDS: Final = {keyword.value: keyword for keyword in PolicyKeyword}
 
 
-def parse(value: str, where: str, show: Callable[[str], str]) -> Policies:
+def parse(value: str, where: str, redact: Callable[[str], str]) -> Policies:
     """Return the policies of one header. They are unknown if a variable stands for a whole directive."""
     policies = []
     for policy in _VARIABLE.sub("$", value).split(","):
-        directives = [words for each in policy.split(";") if (words := each.split())]
+        directives = [text.split() for text in policy.split(";") if text.strip()]
         if any("$" in name for name, *_ in directives):
             return unknown(where, "a variable")
-        read = (_directive(_SCOPES[name.lower()], rest, show) for name, *rest in directives if name.lower() in _SCOPES)
-        policies.append(ContentPolicy(where, tuple(read)))
+        relevant = []
+        for name, *arguments in directives:
+            if name.lower() in _SCOPES:
+                relevant.append(_directive(_SCOPES[name.lower()], arguments, redact))
+        policies.append(ContentPolicy(where, tuple(relevant)))
     return Seen(tuple(policies), where)
 
 
@@ -40,20 +43,21 @@ def unknown(where: str, cause: str) -> Missing:
     return Missing.of(Reason.NOT_IN_PROXY_FILE, where, f"the content security policy depends on {cause}")
 
 
-def joined(every: Iterable[Policies], where: str) -> Policies:
+def joined(headers: Iterable[Policies], where: str) -> Policies:
     """Return the policies of several headers of one response."""
-    found: list[ContentPolicy] = []
-    for each in every:
-        if isinstance(each, Missing):
-            return each
-        found += each.value
-    return Seen(tuple(found), where)
+    policies: list[ContentPolicy] = []
+    for header in headers:
+        if isinstance(header, Missing):
+            return header
+        policies += header.value
+    return Seen(tuple(policies), where)
 
 
-def _directive(scope: PolicyScope, words: list[str], show: Callable[[str], str]) -> PolicyDirective:
+def _directive(scope: PolicyScope, words: list[str], redact: Callable[[str], str]) -> PolicyDirective:
+    """Sort the arguments of a directive into keywords and sources. A ``$`` in a word stands for a variable."""
     keywords = tuple(_KEYWORDS[word.lower()] for word in words if word.lower() in _KEYWORDS)
     others = [word for word in words if word.lower() not in _KEYWORDS and not word.startswith("'")]
-    sources = tuple(word for word in others if _SOURCE.fullmatch(word) and show(word) == word)
+    sources = tuple(word for word in others if _SOURCE.fullmatch(word) and redact(word) == word)
     # browsers ignore all other words
     is_partial = any(word.startswith("$") for word in others)
     has_unknown_hosts = any("$" in word or "." in word for word in {*others} - {*sources})

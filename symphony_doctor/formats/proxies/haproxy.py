@@ -17,12 +17,13 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Obstacle, Pool, PoolServer, Wrapper
 from symphony_doctor.model.lookup import by_key
 
-Show = Callable[[str], str]
+Redact = Callable[[str], str]
 
-_OF_THE_CLIENT: Final = frozenset({"source", "rdp-cookie"})
-_ROUND: Final = frozenset({"roundrobin", "static-rr", "leastconn", "first", "random"})
-_BY_HEADER: Final = frozenset({"cookie", "x-forwarded-for", "x-real-ip", "authorization"})
-_HOP_BY_HOP: Final = frozenset({"upgrade", "connection"})
+_ALGORITHMS_BY_CLIENT: Final = frozenset({"source", "rdp-cookie"})
+_ALGORITHMS_WITHOUT_AFFINITY: Final = frozenset({"roundrobin", "static-rr", "leastconn", "first", "random"})
+_HEADERS_OF_CLIENT: Final = frozenset({"cookie", "x-forwarded-for", "x-real-ip", "authorization"})
+_HANDSHAKE_HEADERS: Final = {"upgrade": "websocket", "connection": "upgrade"}
+"""The headers of a WebSocket handshake with their values, in lower case."""
 _OF_REQUEST: Final = re.compile(
     r"[\w-]*%?\[(?:(?:req|ssl_fc|hdr|src|dst|path|url|var|base|lower|map)[\w.]*(?:\([\w./-]*\))?,?)+\][\w-]*"
 )
@@ -31,53 +32,62 @@ _CONDITIONS: Final = frozenset({"if", "unless"})
 _unknown: Final = partial(Missing.of, Reason.UNDECIDED)
 
 
-def parse(data: bytes, path: str, show: Show) -> Balancing:
+def parse(data: bytes, path: str, redact: Redact) -> Balancing:
     """Read a configuration. Raises ``FormatError`` with file and line."""
     sections, conditions = parse_sections(data, path)
-    return _Reader(sections, show).read(conditions)
+    return _Reader(sections, redact).read(conditions)
 
 
 class _Reader:
     """Reader that turns backends into pools and frontends into forwardings. A ``listen`` section is both."""
 
-    def __init__(self, sections: tuple[Section, ...], show: Show) -> None:
-        self.show = show
+    def __init__(self, sections: tuple[Section, ...], redact: Redact) -> None:
+        self.redact = redact
         self.sections = sections
         self.defaults = _defaults_of(sections)
         self.undecided: list[Missing] = []
-        bases = (line.words[1:2] for each in sections for line in each.lines if line.starts("crt-base"))
-        self.certificate_base = "".join(next(bases, ()))
+        self.certificate_base = _certificate_base(sections)
 
     def read(self, conditions: Iterable[Line]) -> Balancing:
+        """Return a pool for each backend that has servers. ``conditions`` are lines such as ``.if``, left undecided."""
         self.undecided += [_unknown(line.where, f"{line.words[0]}: which lines apply") for line in conditions]
-        listening = (each for each in self.sections if each.keyword in {"frontend", "listen"})
-        fronts = by_key((name, each) for each in listening for name in self._targets(each))
+        frontends_by_backend = by_key(self._backend_references())
         pools = []
         for section in self.sections:
-            if section.keyword in {"backend", "listen"}:
-                has_servers = any(line.words[0] in {"server", "server-template"} for line in section.lines)
-                own = [section] if section.keyword == "listen" and has_servers else []
-                pool = self._pool(section, [*own, *fronts.get(section.name, ())])
-                if pool.servers or pool.open_ended:
-                    pools.append(pool)
+            if section.keyword not in {"backend", "listen"}:
+                continue
+            frontends = [*frontends_by_backend.get(section.name, ())]
+            has_servers = any(line.words[0] in {"server", "server-template"} for line in section.lines)
+            if section.keyword == "listen" and has_servers:
+                frontends.insert(0, section)  # it is its own frontend
+            pool = self._pool(section, frontends)
+            if pool.servers or pool.open_ended:
+                pools.append(pool)
         return Balancing("HAProxy", tuple(pools), tuple(self.undecided))
+
+    def _backend_references(self) -> Iterator[tuple[str, Section]]:
+        """Yield the name of a backend with a frontend, for each rule by which that frontend forwards to it."""
+        for section in self.sections:
+            if section.keyword in {"frontend", "listen"}:
+                for name in self._backend_names(section):
+                    yield name, section
 
     def _lines(self, section: Section) -> tuple[Line, ...]:
         """Return the lines that apply to a section: those of its defaults, then its own."""
         return (*self.defaults[section.where], *section.lines)
 
-    def _targets(self, section: Section) -> Iterator[str]:
+    def _backend_names(self, frontend: Section) -> Iterator[str]:
+        """Yield the backends of a frontend's rules, then its default. Record a name with a variable as undecided."""
         default = None
-        for line in self._lines(section):
-            if line.starts("default_backend") and len(line.words) > 1:
-                default = line.words[1]
-            elif line.starts("use_backend") and len(line.words) > 1:
-                if "%" in line.words[1] or "$" in line.words[1]:
-                    self.undecided.append(
-                        _unknown(line.where, f"use_backend {self.show(_expression(line.words[1]))}: its destination")
-                    )
-                else:
-                    yield line.words[1]
+        for line in self._lines(frontend):
+            match line.words:
+                case ("default_backend", name, *_):
+                    default = name
+                case ("use_backend", name, *_) if "%" in name or "$" in name:
+                    shown = self.redact(_expression(name))
+                    self.undecided.append(_unknown(line.where, f"use_backend {shown}: its destination"))
+                case ("use_backend", name, *_):
+                    yield name
         if default is not None:
             yield default
 
@@ -85,136 +95,181 @@ class _Reader:
         modes = [line.words[1] for line in self._lines(section) if line.starts("mode") and len(line.words) > 1]
         return Layer.HTTP if modes and modes[-1] == "http" else Layer.TCP
 
-    def _pool(self, section: Section, fronts: Iterable[Section]) -> Pool:
+    def _pool(self, backend: Section, frontends: Iterable[Section]) -> Pool:
+        """Convert a backend to a pool, with one forwarding for each distinct frontend."""
         servers: list[PoolServer] = []
         open_ended = ""
-        for line in section.lines:
-            if line.starts("server-template"):
-                open_ended = f"{line.where}: HAProxy discovers its servers at run time"
-            elif line.starts("server") and len(line.words) > 2:  # noqa: PLR2004 - server NAME ADDRESS
-                if "$" in line.words[2]:
+        for line in backend.lines:
+            match line.words:
+                case ("server-template", *_):
+                    open_ended = f"{line.where}: HAProxy discovers its servers at run time"
+                case ("server", _name, address, *_) if "$" in address:
                     open_ended = f"{line.where}: a server address contains an environment variable"
-                else:
+                case ("server", _name, _address, *_):
                     servers.append(self._server(line))
-        layer = self._layer(section)
-        every = tuple(dict.fromkeys(front.where for front in fronts))
-        by_place = {front.where: front for front in self.sections}
+        layer = self._layer(backend)
+        distinct_frontends = {frontend.where: frontend for frontend in frontends}.values()
         return Pool(
-            title=f"{section.keyword} {self.show(section.name)}",
-            where=section.where,
+            title=f"{backend.keyword} {self.redact(backend.name)}",
+            where=backend.where,
             named=True,
             servers=tuple(servers),
-            affinity=self._affinity(section, layer),
-            used_by=tuple(self._forwarding(by_place[where], section, layer) for where in every),
+            affinity=self._affinity(backend, layer),
+            used_by=tuple(self._forwarding(frontend, backend, layer) for frontend in distinct_frontends),
             open_ended=open_ended,
         )
 
     def _server(self, line: Line) -> PoolServer:
-        address = FAMILY.sub("", line.words[2])
-        options = line.words[3:]
-        split = host_port(address) if "@" not in address else None
+        """Convert a line ``server NAME ADDRESS [OPTION...]`` to a server of a pool."""
+        _, _, written, *options = line.words
+        address = FAMILY.sub("", written)
+        # a remaining prefix, such as unix@, is not that of a TCP address
+        split = None if "@" in address else host_port(address)
+        host, port = split or (None, None)
         weight = options[options.index("weight") + 1] if "weight" in options[:-1] else ""
-        return PoolServer(
-            address=self.show(address),
-            host=split[0] if split else None,
-            port=split[1] if split else None,
-            where=line.where,
-            backup="backup" in options,
-            unused="disabled" if "disabled" in options else "weight 0" if weight == "0" else "",
-        )
+        why_unused = ""
+        if "disabled" in options:
+            why_unused = "disabled"
+        elif weight == "0":
+            why_unused = "weight 0"
+        return PoolServer(self.redact(address), host, port, line.where, backup="backup" in options, unused=why_unused)
 
-    def _affinity(self, section: Section, layer: Layer) -> Evidence[str]:
-        lines = self._lines(section)
-        balance = next((line for line in reversed(lines) if line.starts("balance") and len(line.words) > 1), None)
-        stick = next((line for verb in ("on", "match") for line in section.lines if line.starts("stick", verb)), None)
-        if stick is not None:
-            return Seen(self.show(" ".join(stick.words[:3])), stick.where)
-        cookie = next((line for line in reversed(lines) if line.starts("cookie") and len(line.words) > 1), None)
-        if cookie is not None and layer is Layer.HTTP:
-            lacking = [each.where for each in section.lines if each.starts("server") and "cookie" not in each.words[3:]]
-            if not lacking or "dynamic" in cookie.words:
-                return Seen(self.show(" ".join(cookie.words[:2])), cookie.where)
-            return Missing.of(
-                Reason.NO_AFFINITY, cookie.where, f"a cookie, and servers without a cookie value at {lacking[0]}"
-            )
-        return self._balance(balance)
+    def _affinity(self, backend: Section, layer: Layer) -> Evidence[str]:
+        """Return the setting that keeps a client on one server of a backend, or why there is none.
 
-    def _balance(self, line: Line | None) -> Evidence[str]:
+        A stick rule decides first, then a cookie, which works only with HTTP, then the ``balance`` algorithm.
+        """
+        for verb in ("on", "match"):
+            for line in backend.lines:
+                if line.starts("stick", verb):
+                    return Seen(self.redact(" ".join(line.words[:3])), line.where)
+        cookie = self._last_setting(backend, "cookie")
+        if cookie is None or layer is not Layer.HTTP:
+            return self._affinity_of_balance(self._last_setting(backend, "balance"))
+        # each server needs its own value of the cookie, unless HAProxy generates the values
+        without_value = [
+            line.where for line in backend.lines if line.starts("server") and "cookie" not in line.words[3:]
+        ]
+        if without_value and "dynamic" not in cookie.words:
+            why = f"a cookie, and servers without a cookie value at {without_value[0]}"
+            return Missing.of(Reason.NO_AFFINITY, cookie.where, why)
+        return Seen(self.redact(" ".join(cookie.words[:2])), cookie.where)
+
+    def _last_setting(self, section: Section, keyword: str) -> Line | None:
+        """Return the last line with a keyword and a value that applies to a section, its defaults included."""
+        latest_first = reversed(self._lines(section))
+        return next((line for line in latest_first if line.starts(keyword) and len(line.words) > 1), None)
+
+    def _affinity_of_balance(self, line: Line | None) -> Evidence[str]:
+        """Return a ``balance`` line if its algorithm keeps a client on one server, else the reason or the doubt."""
         if line is None:
             return Missing.of(Reason.NO_AFFINITY, detail="no balance source, cookie or stick on")
-        words = f"balance {self.show(' '.join(line.words[1:3]))}"
-        algorithm, _, argument = line.words[1].partition("(")
-        is_by_header = algorithm == "hdr" and argument.rstrip(")").lower() in _BY_HEADER
-        is_by_address = algorithm == "hash" and "".join(line.words[2:3]).split(",")[0] == "src"
-        if algorithm in _OF_THE_CLIENT or is_by_header or is_by_address:
-            return Seen(words, line.where)
-        if algorithm in _ROUND:
-            return Missing.of(Reason.NO_AFFINITY, line.where, words)
-        return _unknown(line.where, f"{words}: whether the key stays the same for a client")
+        setting = f"balance {self.redact(' '.join(line.words[1:3]))}"
+        algorithm, _, argument = line.word(1).partition("(")
+        hash_key, _, _ = line.word(2).partition(",")
+        is_by_header = algorithm == "hdr" and argument.rstrip(")").lower() in _HEADERS_OF_CLIENT
+        is_by_address = algorithm == "hash" and hash_key == "src"
+        if algorithm in _ALGORITHMS_BY_CLIENT or is_by_header or is_by_address:
+            return Seen(setting, line.where)
+        if algorithm in _ALGORITHMS_WITHOUT_AFFINITY:
+            return Missing.of(Reason.NO_AFFINITY, line.where, setting)
+        return _unknown(line.where, f"{setting}: whether the key stays the same for a client")
 
     def _forwarding(self, front: Section, back: Section, layer: Layer) -> Forwarding:
-        title = f"{front.keyword} {self.show(front.name)}"
-        lines = [*front.lines] if front is back else [*front.lines, *back.lines]
-        responses = tuple(dict.fromkeys((*self._lines(back), *self._lines(front))))
-        listeners, path = entrance(front, back.name, self.certificate_base, self.show)
+        """Describe the way from a frontend to a backend. For a ``listen`` section, both are the same.
+
+        A request passes the rules of the frontend first, and a response those of the backend.
+        """
+        title = f"{front.keyword} {self.redact(front.name)}"
+        request_lines = [*front.lines] if front is back else [*front.lines, *back.lines]
+        response_lines = tuple(dict.fromkeys((*self._lines(back), *self._lines(front))))
+        listeners, path = entrance(front, back.name, self.certificate_base, self.redact)
         return Forwarding(
             title,
             front.where,
             layer,
-            self._obstacles(lines, front.where),
+            self._handshake_blockers(request_lines, front.where),
             wrappers=tuple(self._wrappers(back)),
             listeners=listeners,
             path=path if layer is Layer.HTTP else None,
             timeouts=haproxy_settings.timeouts(self._lines(front), self._lines(back), back.where),
-            policies=haproxy_settings.policies(responses, front.where, self.show),
+            policies=haproxy_settings.policies(response_lines, front.where, self.redact),
         )
 
     def _wrappers(self, section: Section) -> Iterator[tuple[Wrapper, str]]:
         """Yield TLS and PROXY if the backend uses them toward a server, each with the first such server's line."""
-        shared = [word for line in self._lines(section) if line.starts("default-server") for word in line.words[1:]]
-        for wrapper, words, off in (
-            (Wrapper.TLS, {"ssl"}, {"no-ssl"}),
-            (Wrapper.PROXY, _SEND_PROXY, {f"no-{word}" for word in _SEND_PROXY}),
-        ):
-            for line in section.lines:
-                options = {*shared, *line.words[3:]} if line.starts("server") else set()
-                if words & options and not off & options:
-                    yield wrapper, line.where
+        default_options: list[str] = []
+        for line in self._lines(section):
+            if line.starts("default-server"):
+                default_options += line.words[1:]
+        servers = [line for line in section.lines if line.starts("server")]
+        for wrapper, enabling in ((Wrapper.TLS, {"ssl"}), (Wrapper.PROXY, _SEND_PROXY)):
+            disabling = {f"no-{option}" for option in enabling}
+            for server in servers:
+                options = {*default_options, *server.words[3:]}
+                if enabling & options and not disabling & options:
+                    yield wrapper, server.where
                     break
 
-    def _obstacles(self, lines: Iterable[Line], where: str) -> Evidence[tuple[Obstacle, ...]]:
-        """Return the header rules that break a WebSocket handshake, which HAProxy otherwise forwards."""
-        found: list[Obstacle] = []
+    def _handshake_blockers(self, lines: Iterable[Line], where: str) -> Evidence[tuple[Obstacle, ...]]:
+        """Return the header rules that break a WebSocket handshake, which HAProxy otherwise forwards.
+
+        The result is unknown if no rule breaks it for certain, but one may: by a condition, a variable or a pattern.
+        """
+        blockers: list[Obstacle] = []
         undecided: Missing | None = None
         for line in lines:
-            if not line.starts("http-request") or len(line.words) < 3 or line.words[2].lower() not in _HOP_BY_HOP:  # noqa: PLR2004
+            # a rule is: http-request ACTION HEADER [VALUE] [CONDITION]
+            header = line.word(2).lower()
+            if not line.starts("http-request") or header not in _HANDSHAKE_HEADERS:
                 continue
-            action = line.words[1]
-            header = line.words[2].lower()
-            value = " ".join(line.words[3:4]).lower()
-            # omit the rule's condition, which can contain a secret
-            shown = " ".join((*line.words[:3], *(self.show(header_value(each)) for each in line.words[3:4])))
-            if action == "set-header" and value == {"upgrade": "websocket", "connection": "upgrade"}[header]:
-                continue
-            if action in {"del-header", "set-header"} and not _CONDITIONS & set(line.words) and "%" not in value:
-                found.append(Obstacle(line.where, f"the header {header.capitalize()} unchanged from the client", shown))
+            action = line.word(1)
+            value = line.word(3).lower()
+            shown = self._rule_without_condition(line)
+            if action == "set-header" and value == _HANDSHAKE_HEADERS[header]:
+                continue  # it sets the value that a handshake has anyway
+            is_certain = _CONDITIONS.isdisjoint(line.words) and "%" not in value
+            if action in {"del-header", "set-header"} and is_certain:
+                expected = f"the header {header.capitalize()} unchanged from the client"
+                blockers.append(Obstacle(line.where, expected, shown))
             elif action in {"del-header", "set-header", "replace-header", "replace-value"}:
                 undecided = _unknown(line.where, f"{shown}: its effect on a handshake")
-        return undecided if undecided is not None and not found else Seen(tuple(found), where)
+        if undecided is not None and not blockers:
+            return undecided
+        return Seen(tuple(blockers), where)
+
+    def _rule_without_condition(self, rule: Line) -> str:
+        """Return a header rule for display, up to its value. Its condition can contain a secret."""
+        shown = list(rule.words[:3])
+        shown += [self.redact(header_value(value)) for value in rule.words[3:4]]
+        return " ".join(shown)
+
+
+def _certificate_base(sections: tuple[Section, ...]) -> str:
+    """Return the directory of the first ``crt-base``; empty without one."""
+    for section in sections:
+        for line in section.lines:
+            if line.starts("crt-base"):
+                return line.word(1)
+    return ""
 
 
 def _defaults_of(sections: tuple[Section, ...]) -> dict[str, tuple[Line, ...]]:
-    """Return the lines of the defaults that hold for each section: the ones it names, else the last before it."""
-    named: dict[str, tuple[Line, ...]] = {}
-    last: tuple[Line, ...] = ()
-    found: dict[str, tuple[Line, ...]] = {}
+    """Return the lines of ``defaults`` that apply to each other section, by the position of that section.
+
+    A section takes the defaults that it names with ``from``, or else the last ones before it.
+    """
+    defaults_by_name: dict[str, tuple[Line, ...]] = {}
+    latest_defaults: tuple[Line, ...] = ()
+    defaults_by_section: dict[str, tuple[Line, ...]] = {}
     for section in sections:
+        named_defaults = defaults_by_name.get(section.base, ()) if section.base else ()
         if section.keyword == "defaults":
-            last = (*(named.get(section.base, ()) if section.base else ()), *section.lines)
-            named[section.name] = last
+            latest_defaults = (*named_defaults, *section.lines)
+            defaults_by_name[section.name] = latest_defaults
         else:
-            found[section.where] = named.get(section.base, ()) if section.base else last
-    return found
+            defaults_by_section[section.where] = named_defaults if section.base else latest_defaults
+    return defaults_by_section
 
 
 def _expression(text: str) -> str:

@@ -5,75 +5,119 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
-from symphony_doctor.formats.proxies.haproxy_sections import Section
+from symphony_doctor.formats.proxies.haproxy_sections import Line, Section
 from symphony_doctor.formats.proxies.listeners import bind_address, host_names, plain_path
 from symphony_doctor.model.load_balancer import ProxyListener
 
 FAMILY: Final = re.compile(r"(?:ipv4|ipv6|tcp|tcp4|tcp6)@")
 _TERM: Final = re.compile(r"\{ (.*?) \}|(\S+)")
-_PATHS: Final = frozenset({"path", "path_beg", "path_dir", "url_beg"})
-_NAMES: Final = re.compile(r"(?:req\.)?hdr(?:_dom)?\(host\)(?:,.*)?|ssl_fc_sni|req[._]ssl_sni")
-_OF_HANDSHAKE: Final = re.compile(r"(?:req\.)?hdr(?:_\w+)?\((?:upgrade|connection)\)")
+_PATH_FETCHES: Final = frozenset({"path", "path_beg", "path_dir", "url_beg"})
+_HOST_FETCH: Final = re.compile(r"(?:req\.)?hdr(?:_dom)?\(host\)(?:,.*)?|ssl_fc_sni|req[._]ssl_sni")
+_HANDSHAKE_FETCH: Final = re.compile(r"(?:req\.)?hdr(?:_\w+)?\((?:upgrade|connection)\)")
+
+
+class _Route(NamedTuple):
+    """What a request needs to reach a backend: one of these host names, if any, and this path; ``None`` if unknown."""
+
+    names: tuple[str, ...]
+    path: str | None
 
 
 def entrance(
-    front: Section, backend: str, certificate_base: str, show: Callable[[str], str]
+    front: Section, backend: str, certificate_base: str, redact: Callable[[str], str]
 ) -> tuple[tuple[ProxyListener, ...], str | None]:
-    """Return the listeners of a frontend, and a path that leads from them to a backend; ``None`` if none is certain."""
-    rules = [line.words[2:] for line in front.lines if line.starts("use_backend", backend)]
-    is_default = not rules or any(line.starts("default_backend", backend) for line in front.lines)
-    routes = [_route(front, rule, show) for rule in rules]
-    names, path = ((), "/") if is_default else next((each for each in routes if each[1]), routes[0])
-    listeners = tuple(
-        ProxyListener(
-            line.where,
-            *address,
-            tls="ssl" in line.words,
-            names=names,
-            takes_other_names=not names or len(rules) > 1,
-            certificate_files=tuple(
-                show(file if file.startswith("/") or not certificate_base else f"{certificate_base}/{file}")
-                for option, file in pairwise(line.words)
-                if option == "crt" and "$" not in file
-            ),
-            expects_proxy_protocol="accept-proxy" in line.words,
-        )
-        for line in front.lines
-        if line.starts("bind") and len(line.words) > 1
-        for address in _addresses(line.words[1])
-    )
-    return listeners, path
+    """Return the listeners of a frontend, and a URL path that leads from them to a backend.
+
+    The path is ``None`` if none is certain. ``certificate_base`` is the value of ``crt-base``.
+    """
+    conditions = [line.words[2:] for line in front.lines if line.starts("use_backend", backend)]
+    routes = [_route(front, condition, redact) for condition in conditions]
+    is_default_backend = not conditions or any(line.starts("default_backend", backend) for line in front.lines)
+    if is_default_backend:
+        route = _Route(names=(), path="/")
+    else:
+        route = next((candidate for candidate in routes if candidate.path), routes[0])
+    binds = (line for line in front.lines if line.starts("bind") and len(line.words) > 1)
+    listeners = []
+    for bind in binds:
+        for host, port in _addresses(bind.words[1]):
+            listener = ProxyListener(
+                bind.where,
+                host,
+                port,
+                tls="ssl" in bind.words,
+                names=route.names,
+                takes_other_names=not route.names or len(conditions) > 1,
+                certificate_files=tuple(map(redact, _certificate_files(bind, certificate_base))),
+                expects_proxy_protocol="accept-proxy" in bind.words,
+            )
+            listeners.append(listener)
+    return tuple(listeners), route.path
+
+
+def _certificate_files(bind: Line, certificate_base: str) -> Iterator[str]:
+    """Yield the path after each ``crt`` of a ``bind`` line, unless it has a variable."""
+    for option, file in pairwise(bind.words):
+        if option == "crt" and "$" not in file:
+            is_below_base = certificate_base and not file.startswith("/")
+            yield f"{certificate_base}/{file}" if is_below_base else file
 
 
 def _addresses(written: str) -> Iterator[tuple[str, int | None]]:
-    for each in written.split(","):
-        host, _, port = FAMILY.sub("", each).rpartition(":")
+    for entry in written.split(","):
+        host, _, port = FAMILY.sub("", entry).rpartition(":")
         # the last colon is that of the port, also in an IPv6 address without brackets
         address = bind_address(f"[{host.strip('[]') or '*'}]:{port}")
         if address is not None:
             yield address
 
 
-def _route(front: Section, condition: Sequence[str], show: Callable[[str], str]) -> tuple[tuple[str, ...], str | None]:
-    """Return the host names and a path that meet the first alternative of a condition."""
+def _route(front: Section, condition: Sequence[str], redact: Callable[[str], str]) -> _Route:
+    """Return the host names and a path with which a WebSocket handshake meets the condition of a ``use_backend``.
+
+    Only the first alternative of the condition counts. The path is ``None`` for ``unless``, and if the condition tests
+    anything but a plain path, a plain host name, or the headers of the handshake.
+    """
     if condition and condition[0] != "if":
-        return (), None
+        return _Route(names=(), path=None)
     names: tuple[str, ...] = ()
     path = "/"
     is_certain = True
-    first = re.split(r" (?:or|\|\|) ", " ".join(condition[1:]))[0]
-    for inline, name in _TERM.findall(first):
-        tests = [inline.split()] if inline else [line.words[2:] for line in front.lines if line.starts("acl", name)]
-        fetch, *words = (tests[0] if tests else None) or ("",)
-        values = [word for before, word in pairwise(("", *words)) if word[:1] != "-" and before != "-m"]
-        if {"-f", "reg", "end", "sub"} & set(words) and not _OF_HANDSHAKE.fullmatch(fetch.lower()):
+    first_alternative, *_ = re.split(r" (?:or|\|\|) ", " ".join(condition[1:]))
+    for inline_test, acl_name in _TERM.findall(first_alternative):
+        tests = [inline_test.split()] if inline_test else _acl_tests(front, acl_name)
+        # a test is the name of what HAProxy fetches from the request, then flags and values
+        fetch, *arguments = tests[0] if tests and tests[0] else [""]
+        if _HANDSHAKE_FETCH.fullmatch(fetch.lower()):
+            continue  # a handshake has these headers
+        values = _without_flags(arguments)
+        uses_file_or_pattern = not {"-f", "reg", "end", "sub"}.isdisjoint(arguments)
+        if uses_file_or_pattern:
             is_certain = False
-        elif fetch in _PATHS and values:
+        elif fetch in _PATH_FETCHES and values:
             path = values[0]
-        elif _NAMES.fullmatch(fetch.lower()):
-            names = host_names((each.partition(":")[0] for test in tests for each in test[1:]), show)
-        elif not _OF_HANDSHAKE.fullmatch(fetch.lower()):
+        elif _HOST_FETCH.fullmatch(fetch.lower()):
+            names = host_names(_tested_hosts(tests), redact)
+        else:
             is_certain = False
-    return names, plain_path(path, show) if is_certain else None
+    return _Route(names, plain_path(path, redact) if is_certain else None)
+
+
+def _acl_tests(front: Section, name: str) -> Sequence[Sequence[str]]:
+    """Return the words of each test of a named ACL. It can have several lines."""
+    return [line.words[2:] for line in front.lines if line.starts("acl", name)]
+
+
+def _without_flags(arguments: Sequence[str]) -> list[str]:
+    """Return the values of a test: its arguments without flags such as ``-i``, and without the method after ``-m``."""
+    return [word for previous, word in pairwise(("", *arguments)) if not word.startswith("-") and previous != "-m"]
+
+
+def _tested_hosts(tests: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Yield the arguments of tests of the host name, without their ports."""
+    for test in tests:
+        for argument in test[1:]:
+            host, _, _ = argument.partition(":")
+            yield host

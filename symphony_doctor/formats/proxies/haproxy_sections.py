@@ -29,6 +29,10 @@ class Line(Struct, frozen=True):
     words: tuple[str, ...]
     where: str
 
+    def word(self, index: int) -> str:
+        """Return the word at an index; empty if the line is shorter."""
+        return self.words[index] if index < len(self.words) else ""
+
     def starts(self, *words: str) -> bool:
         """Tell whether the line begins with these words."""
         return self.words[: len(words)] == words
@@ -71,7 +75,8 @@ def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[L
             header = line
             lines = []
         elif header is None:
-            place = Position(path, int(line.where.rpartition(":")[2]), 1)
+            _, _, line_number = line.where.rpartition(":")
+            place = Position(path, int(line_number), 1)
             raise FormatError(place, "a section such as global, defaults, frontend or backend", "something else")
         else:
             lines.append(line)
@@ -79,6 +84,7 @@ def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[L
 
 
 def _section(header: Line | None, lines: list[Line]) -> Iterator[Section]:
+    """Yield the section with a header line ``KEYWORD [NAME] [from BASE]``; nothing before the first header."""
     if header is not None:
         keyword, *rest = header.words
         base = rest[rest.index("from") + 1] if "from" in rest[:-1] else ""
@@ -87,6 +93,7 @@ def _section(header: Line | None, lines: list[Line]) -> Iterator[Section]:
 
 
 def _lines(data: bytes, path: str) -> Iterator[Line]:
+    """Yield the lines that have words, split as a shell would. Raises ``FormatError``."""
     for number, raw in enumerate(data.decode("utf-8", "replace").split("\n"), 1):
         if "\0" in raw:
             raise FormatError(Position(path, number, 1), "text", "a NUL byte")

@@ -25,22 +25,26 @@ def timeouts(front: Sequence[Line], back: Sequence[Line], where: str) -> Timeout
 
 def _timeout(lines: Sequence[Line], setting: TimeoutSetting) -> Timeouts:
     last = next((line for line in reversed(lines) if line.starts(*setting.split())), None)
-    return timeout(setting, "".join(last.words[2:3]), last.where, unit=0.001) if last else Seen((), "")
+    return timeout(setting, last.word(2), last.where, unit=0.001) if last else Seen((), "")
 
 
-def policies(lines: Sequence[Line], where: str, show: Callable[[str], str]) -> Policies:
-    """Return the policies that remain after all rules. ``lines`` are those of the backend, then of the frontend."""
-    found: list[Policies] = []
+def policies(lines: Sequence[Line], where: str, redact: Callable[[str], str]) -> Policies:
+    """Return the content security policies that a response has after all header rules.
+
+    ``lines`` are those of the backend, then of the frontend. A rule with a condition makes the result unknown.
+    """
+    headers: list[Policies] = []
     for stage in ("http-response", "http-after-response"):
-        for line in lines:
-            if not line.starts(stage) or "".join(line.words[2:3]).lower() != HEADER:
-                continue
-            action = line.words[1]
-            rest = line.words[3:]
-            if action == "del-header" and not rest:
-                found = []
-            elif action in {"set-header", "add-header"} and len(rest) == 1:
-                found = [*(found if action == "add-header" else ()), content_policy.parse(rest[0], line.where, show)]
-            else:
-                found.append(content_policy.unknown(line.where, "a condition"))
-    return content_policy.joined(found, where)
+        rules = (line for line in lines if line.starts(stage) and line.word(2).lower() == HEADER)
+        for rule in rules:
+            _, action, _, *arguments = rule.words
+            match action, arguments:
+                case "del-header", []:
+                    headers = []
+                case "set-header", [value]:
+                    headers = [content_policy.parse(value, rule.where, redact)]
+                case "add-header", [value]:
+                    headers.append(content_policy.parse(value, rule.where, redact))
+                case _:
+                    headers.append(content_policy.unknown(rule.where, "a condition"))
+    return content_policy.joined(headers, where)

@@ -18,17 +18,20 @@ def bind_address(text: str, default: int | None = None) -> tuple[str, int | None
     if text.isdecimal():
         text = f":{text}"
     split = host_port(f"*{text}" if text.startswith(":") else text, default)
-    if split is None or any(sign in split[0] for sign in "@{"):
+    if split is None:
         return None
-    return "" if split[0] in _EVERY_ADDRESS else split[0], split[1]
+    host, port = split
+    if "@" in host or "{" in host:
+        return None
+    return ("", port) if host in _EVERY_ADDRESS else (host, port)
 
 
-def host_names(written: Iterable[str], show: Callable[[str], str]) -> tuple[str, ...]:
+def host_names(written: Iterable[str], redact: Callable[[str], str]) -> tuple[str, ...]:
     """Return the host names and ``*.`` wildcards among some words, in lower case, each once."""
-    names = dict.fromkeys(each.lower().rstrip(".") for each in written)
-    return tuple(name for name in names if _NAME.fullmatch(name) and show(name) == name)
+    names = dict.fromkeys(word.lower().rstrip(".") for word in written)
+    return tuple(name for name in names if _NAME.fullmatch(name) and redact(name) == name)
 
 
-def plain_path(written: str, show: Callable[[str], str]) -> str | None:
+def plain_path(written: str, redact: Callable[[str], str]) -> str | None:
     """Return a URL path that can be requested as it is; ``None`` for a pattern, or one that may contain a secret."""
-    return written if _PATH.fullmatch(written) and show(written) == written else None
+    return written if _PATH.fullmatch(written) and redact(written) == written else None

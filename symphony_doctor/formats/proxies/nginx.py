@@ -38,32 +38,32 @@ from symphony_doctor.model.load_balancer import (
 )
 
 _WITHIN_LOCATION: Final = frozenset({"location", "if", "limit_except"})
-_OWN: Final = frozenset({"http", "stream", "server", "upstream", "location"})
+_NGINX_BLOCKS: Final = frozenset({"http", "stream", "server", "upstream", "location"})
 _TARGET: Final = re.compile(r"(?:(https?|\$scheme|\$\{scheme\})://)([^/?#]+)")
-_PATH: Final = re.compile(r"\$\{?(?:request_uri|uri|document_uri)\b.*")
+_PATH_VARIABLES: Final = re.compile(r"\$\{?(?:request_uri|uri|document_uri)\b.*")
 """Variables whose values begin with a slash. They belong to the path, and do not select the server."""
 
-_IS_KEY: Final = re.compile(r"(?:\$\w+|\$\{\w+\}|[^\w$]{1,3})+")
+_KEY_OF_VARIABLES: Final = re.compile(r"(?:\$\w+|\$\{\w+\}|[^\w$]{1,3})+")
 """The key of a ``hash`` that is made of variables alone."""
 
-_PORTS: Final = {"http": 80, "https": 443}
-_IDLE: Final = {Layer.HTTP: TimeoutSetting.PROXY_READ_TIMEOUT, Layer.TCP: TimeoutSetting.PROXY_TIMEOUT}
-_NONE: Final = Missing.of(Reason.NO_AFFINITY, detail="no ip_hash, hash or sticky")
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+_IDLE_TIMEOUTS: Final = {Layer.HTTP: TimeoutSetting.PROXY_READ_TIMEOUT, Layer.TCP: TimeoutSetting.PROXY_TIMEOUT}
+_NO_AFFINITY: Final = Missing.of(Reason.NO_AFFINITY, detail="no ip_hash, hash or sticky")
 _NO_HANDSHAKE: Final[Seen[tuple[Obstacle, ...]]] = Seen((), "")
 
-Show = Callable[[str], str]
+Redact = Callable[[str], str]
 """Masks what is secret in a text that may be displayed."""
 _unknown: Final = partial(Missing.of, Reason.UNDECIDED)
 
 
-def parse(data: bytes, path: str, read_include: ReadInclude, show: Show) -> Balancing:
+def parse(data: bytes, path: str, read_include: ReadInclude, redact: Redact) -> Balancing:
     """Read a configuration and all that it includes. Raises ``FormatError`` with file and line."""
     tree = parse_tree(data, path, read_include)
-    if not any(directive.name in _OWN for directive in tree):
+    if not any(directive.name in _NGINX_BLOCKS for directive in tree):
         raise FormatError(
             Position(path, 1, 1), "an nginx or HAProxy configuration", "no http, stream, server or upstream block"
         )
-    return _Reader(tree, show).read()
+    return _Reader(tree, redact).read()
 
 
 _Wrappers: TypeAlias = tuple[tuple[Wrapper, str], ...]
@@ -72,8 +72,10 @@ _STREAM_WRAPPERS: Final = {"proxy_protocol": Wrapper.PROXY, "proxy_ssl": Wrapper
 
 def _wrappers(block: Iterable[Directive]) -> _Wrappers:
     """Return the protocols, TLS or PROXY, that a stream server adds. Later directives override earlier ones."""
-    last = {each.name: each for each in block if each.name in _STREAM_WRAPPERS}
-    return tuple((_STREAM_WRAPPERS[name], each.where) for name, each in last.items() if each.arguments == ("on",))
+    last = {directive.name: directive for directive in block if directive.name in _STREAM_WRAPPERS}
+    return tuple(
+        (_STREAM_WRAPPERS[name], directive.where) for name, directive in last.items() if directive.arguments == ("on",)
+    )
 
 
 class _Scope(Struct, frozen=True):
@@ -93,226 +95,289 @@ class _Scope(Struct, frozen=True):
 class _Reader:
     """Walks the tree once; pools are found by layer and name, single addresses by layer and address."""
 
-    def __init__(self, tree: tuple[Directive, ...], show: Show) -> None:
-        self.show = show
-        loose = [each for each in tree if each.name not in {"http", "stream"}]
-        of_stream = [each for each in loose if each.name == "server" and _child(each, "proxy_pass")]
-        shared = [each for each in loose if each.name == "upstream"]
-        self.http = [*_inside(tree, "http"), *(each for each in loose if each not in of_stream)]
-        self.stream = [*_inside(tree, "stream"), *of_stream, *shared]
-        self.maps = Maps(each for each in (*self.stream, *self.http) if each.name in {"map", "geo", "split_clients"})
-        self.servers = Servers(self.http, show)
-        self.drafts: dict[tuple[Layer, str], Pool] = {}
-        # a fragment's upstream can belong to either layer, so one directive must give one pool
-        self.read_before: dict[int, Pool] = {}
-        self.used_by: dict[int, list[Forwarding]] = {}
+    def __init__(self, tree: tuple[Directive, ...], redact: Redact) -> None:
+        """Sort the top-level directives into those of HTTP and those of the stream module.
+
+        A fragment has directives outside both blocks. They count as HTTP, except a ``server`` with a direct
+        ``proxy_pass``, which only ``stream`` allows. An ``upstream`` of a fragment can belong to either.
+        """
+        self.redact = redact
+        outside = [directive for directive in tree if directive.name not in {"http", "stream"}]
+        stream_servers = [server for server in outside if server.name == "server" and _child(server, "proxy_pass")]
+        upstreams = [directive for directive in outside if directive.name == "upstream"]
+        http_directives = [directive for directive in outside if directive not in stream_servers]
+        self.http = [*_children_of_all(tree, "http"), *http_directives]
+        self.stream = [*_children_of_all(tree, "stream"), *stream_servers, *upstreams]
+        self.maps = Maps(block for block in (*self.stream, *self.http) if block.name in {"map", "geo", "split_clients"})
+        self.servers = Servers(self.http, redact)
+        # the pools without their forwardings, by layer and by name or address
+        self.pools: dict[tuple[Layer, str], Pool] = {}
+        # an upstream that is read for both layers must give one pool
+        self.pool_by_directive_id: dict[int, Pool] = {}
+        self.forwardings_by_pool_id: dict[int, list[Forwarding]] = {}
         self.undecided: list[Missing] = []
 
     def read(self) -> Balancing:
+        """Return all pools, each with the places that forward to it."""
+        # an upstream can be defined after its use, so read all upstreams first
         for layer, block in ((Layer.HTTP, self.http), (Layer.TCP, self.stream)):
-            for each in block:
-                if each.name == "upstream":
-                    self._upstream(each, layer)
-        self._http(self.http, _Scope(Level(), {}))
-        streams = Servers(self.stream, self.show)
-        shared = nginx_inherited.timeouts_within(self.stream, _IDLE[Layer.TCP], None)
-        for server in self.stream:
-            inside = server.block or () if server.name == "server" else ()
-            wrappers = _wrappers((*self.stream, *inside))
-            timeouts = nginx_inherited.timeouts_within(inside, _IDLE[Layer.TCP], shared)
-            scope = _Scope(
-                None, self._set({}, inside), listeners=streams.listeners(server), wrappers=wrappers, timeouts=timeouts
-            )
-            for each in inside:
-                if each.name == "proxy_pass":
-                    self._forward(each, f"stream server {_listens(server)}", scope)
-        pools = {id(draft): draft for draft in self.drafts.values()}
-        done = (replace(pool, used_by=tuple(self.used_by.get(key, ()))) for key, pool in pools.items())
-        return Balancing("nginx", tuple(done), tuple(self.undecided))
+            for directive in block:
+                if directive.name == "upstream":
+                    self._read_upstream(directive, layer)
+        self._read_http(self.http, _Scope(Level(), {}))
+        self._read_stream_servers()
+        distinct_pools = {id(pool): pool for pool in self.pools.values()}
+        complete_pools = []
+        for pool_id, pool in distinct_pools.items():
+            forwardings = self.forwardings_by_pool_id.get(pool_id, ())
+            complete_pools.append(replace(pool, used_by=tuple(forwardings)))
+        return Balancing("nginx", tuple(complete_pools), tuple(self.undecided))
 
-    def _upstream(self, upstream: Directive, layer: Layer) -> None:
+    def _read_stream_servers(self) -> None:
+        """Record the ``proxy_pass`` of each server of the stream module, which forwards TCP."""
+        servers = Servers(self.stream, self.redact)
+        setting = _IDLE_TIMEOUTS[Layer.TCP]
+        outer_timeouts = nginx_inherited.timeouts_within(self.stream, setting, None)
+        for server in self.stream:
+            if server.name != "server":
+                continue
+            block = server.block or ()
+            scope = _Scope(
+                level=None,
+                values=self._variables_within({}, block),
+                listeners=servers.listeners(server),
+                wrappers=_wrappers((*self.stream, *block)),
+                timeouts=nginx_inherited.timeouts_within(block, setting, outer_timeouts),
+            )
+            for directive in block:
+                if directive.name == "proxy_pass":
+                    self._read_proxy_pass(directive, f"stream server {_listen_title(server)}", scope)
+
+    def _read_upstream(self, upstream: Directive, layer: Layer) -> None:
+        """Record the pool of an ``upstream`` block under its layer and name. Raises ``FormatError``."""
         if len(upstream.arguments) != 1 or upstream.block is None:
             raise FormatError(place_of(upstream), "upstream NAME { ... }", f"{len(upstream.arguments)} names")
-        key = (layer, upstream.arguments[0].lower())
-        if id(upstream) in self.read_before:
-            self.drafts[key] = self.read_before[id(upstream)]
-            return
+        (name,) = upstream.arguments
+        # the upstream of a fragment is read for both layers, and must stay one pool
+        if id(upstream) not in self.pool_by_directive_id:
+            servers, open_ended = self._upstream_servers(upstream.block, layer)
+            self.pool_by_directive_id[id(upstream)] = Pool(
+                title=f"upstream {self.redact(name)}",
+                where=upstream.where,
+                named=True,
+                servers=servers,
+                affinity=self._affinity(upstream.block),
+                used_by=(),
+                open_ended=open_ended,
+            )
+        self.pools[layer, name.lower()] = self.pool_by_directive_id[id(upstream)]
+
+    def _upstream_servers(self, block: Iterable[Directive], layer: Layer) -> tuple[tuple[PoolServer, ...], str]:
+        """Return the servers of an upstream, and why it may have others; that text is empty if the list is complete."""
         servers: list[PoolServer] = []
         open_ended = ""
-        for each in upstream.block:
-            if each.name.startswith("balancer_by_lua"):
-                open_ended = f"{each.where}: a Lua program chooses its servers"
-                servers.clear()
-                break
-            if each.name == "include":
-                open_ended = f"{each.where}: {self._not_included(each)}"
-            elif each.name == "state":
-                open_ended = f"{each.where}: its servers are in a state file of the running nginx"
-            elif each.name == "server":
-                if not each.arguments:
-                    raise FormatError(place_of(each), "server ADDRESS", "no address")
-                if "$" in each.arguments[0]:
-                    open_ended = f"{each.where}: a server address contains a variable"
+        for directive in block:
+            if directive.name.startswith("balancer_by_lua"):
+                return (), f"{directive.where}: a Lua program chooses its servers"
+            if directive.name == "include":  # only the include of a missing file remains in the tree
+                open_ended = f"{directive.where}: {self._missing_include_message(directive)}"
+            elif directive.name == "state":
+                open_ended = f"{directive.where}: its servers are in a state file of the running nginx"
+            elif directive.name == "server":
+                if not directive.arguments:
+                    raise FormatError(place_of(directive), "server ADDRESS", "no address")
+                if "$" in directive.arguments[0]:
+                    open_ended = f"{directive.where}: a server address contains a variable"
                 else:
-                    servers.append(self._server(each, layer))
-        self.drafts[key] = self.read_before[id(upstream)] = Pool(
-            title=f"upstream {self.show(upstream.arguments[0])}",
-            where=upstream.where,
-            named=True,
-            servers=tuple(servers),
-            affinity=self._affinity(upstream.block),
-            used_by=(),
-            open_ended=open_ended,
-        )
+                    servers.append(self._server(directive, layer))
+        return tuple(servers), open_ended
 
     def _server(self, directive: Directive, layer: Layer) -> PoolServer:
+        """Convert ``server ADDRESS [OPTION...]`` of an upstream. Only HTTP has a default port."""
         address, *options = directive.arguments
-        split = host_port(address, 80 if layer is Layer.HTTP else None) if not address.startswith("unix:") else None
+        host, port = _host_and_port(address, default_port=80 if layer is Layer.HTTP else None)
         return PoolServer(
-            address=self.show(address),
-            host=split[0] if split else None,
-            port=split[1] if split else None,
+            address=self.redact(address),
+            host=host,
+            port=port,
             where=directive.where,
             backup="backup" in options,
             unused="marked down" if "down" in options else "",
         )
 
     def _affinity(self, block: Iterable[Directive]) -> Evidence[str]:
-        undecided: Missing | None = None
-        for each in block:
-            if each.name == "ip_hash" or each.name.startswith("sticky"):
-                # further arguments, and values after `=`, can be the signing key of a cookie
-                method = (argument.partition("=")[0] for argument in each.arguments[:1])
-                return Seen(self.show(" ".join((each.name, *method))), each.where)
-            if each.name == "hash" and each.arguments:
-                key = self.show(
-                    each.arguments[0] if _IS_KEY.fullmatch(each.arguments[0]) else Unlisted(each.arguments[0])
-                )
-                of_client = is_of_the_client(each.arguments[0])
-                if of_client:
-                    return Seen(f"hash {key}", each.where)
-                if of_client is None:
-                    undecided = _unknown(each.where, f"hash {key}: whether the key stays the same for a client")
-                else:
-                    return Missing.of(
-                        Reason.NO_AFFINITY, each.where, f"hash {key}, a different value for each connection"
-                    )
-        return undecided or _NONE
+        """Return the directive that keeps a client on one server of an upstream, or why there is none.
 
-    def _not_included(self, include: Directive) -> str:
+        ``ip_hash`` and ``sticky`` always do that. ``hash`` does if its key is the same for all connections of a client.
+        """
+        undecided: Missing | None = None
+        for directive in block:
+            where = directive.where
+            if directive.name == "ip_hash" or directive.name.startswith("sticky"):
+                # further arguments, and values after `=`, can be the signing key of a cookie
+                method = [argument.partition("=")[0] for argument in directive.arguments[:1]]
+                return Seen(self.redact(" ".join((directive.name, *method))), where)
+            if directive.name == "hash" and directive.arguments:
+                key = directive.arguments[0]
+                # a constant in the key may be a secret
+                shown_key = self.redact(key if _KEY_OF_VARIABLES.fullmatch(key) else Unlisted(key))
+                is_same_for_client = is_of_the_client(key)
+                if is_same_for_client is None:
+                    undecided = _unknown(where, f"hash {shown_key}: whether the key stays the same for a client")
+                elif is_same_for_client:
+                    return Seen(f"hash {shown_key}", where)
+                else:
+                    why = f"hash {shown_key}, a different value for each connection"
+                    return Missing.of(Reason.NO_AFFINITY, where, why)
+        return undecided or _NO_AFFINITY
+
+    def _missing_include_message(self, include: Directive) -> str:
         written = include.arguments[0]
         if any(sign in written for sign in "*?["):
-            return f"the files of include {self.show(written)} are missing. Copy their directory, too"
-        return f"the included file {self.show(written)} is missing"
+            return f"the files of include {self.redact(written)} are missing. Copy their directory, too"
+        return f"the included file {self.redact(written)} is missing"
 
-    def _set(self, outer: Values, block: Iterable[Directive]) -> Values:
+    def _variables_within(self, outer: Values, block: Iterable[Directive]) -> Values:
         """Return the possible values of the variables in a block. A ``set`` inside an ``if`` adds an alternative."""
         values = dict(outer)
-        for each in block:
-            if each.name == "set" and len(each.arguments) == 2:  # noqa: PLR2004 - a name and a value
-                name = each.arguments[0].removeprefix("$").lower()
-                found = self.maps.possible(each.arguments[1], values)
-                values = {**values, name: found} if found else {key: values[key] for key in values if key != name}
-            elif each.name == "if":
-                for name, inner in self._set({}, each.block or ()).items():
-                    values[name] = tuple(dict.fromkeys((*values.get(name, ()), *inner)))
+        for directive in block:
+            if directive.name == "set" and len(directive.arguments) == 2:  # noqa: PLR2004 - a name and a value
+                variable, expression = directive.arguments
+                name = variable.removeprefix("$").lower()
+                if possible_values := self.maps.possible(expression, values):
+                    values[name] = possible_values
+                else:
+                    values.pop(name, None)  # from here on, its value is unknown
+            elif directive.name == "if":
+                for name, conditional_values in self._variables_within({}, directive.block or ()).items():
+                    alternatives = (*values.get(name, ()), *conditional_values)
+                    values[name] = tuple(dict.fromkeys(alternatives))
         return values
 
-    def _http(self, block: Iterable[Directive], outer: _Scope) -> None:
-        every = tuple(block)
+    def _read_http(self, block: Iterable[Directive], outer: _Scope) -> None:
+        """Record each ``proxy_pass`` of an HTTP block and of its nested blocks, with the settings in effect there."""
+        directives = tuple(block)
         scope = replace(
             outer,
-            level=(outer.level or Level()).within(every),
-            values=self._set(outer.values, every),
-            timeouts=nginx_inherited.timeouts_within(every, _IDLE[Layer.HTTP], outer.timeouts),
-            header_lines=nginx_inherited.policy_lines(every, outer.header_lines),
+            level=(outer.level or Level()).within(directives),
+            values=self._variables_within(outer.values, directives),
+            timeouts=nginx_inherited.timeouts_within(directives, _IDLE_TIMEOUTS[Layer.HTTP], outer.timeouts),
+            header_lines=nginx_inherited.policy_lines(directives, outer.header_lines),
         )
-        for each in every:
-            if each.name == "server" and each.block is not None:
-                listeners = self.servers.listeners(each)
-                self._http(each.block, replace(scope, server=_named(each), location="", listeners=listeners))
-            elif each.name == "include":
-                self.undecided.append(Missing.of(Reason.UNREADABLE, each.where, self._not_included(each)))
-            elif each.name in _WITHIN_LOCATION and each.block is not None:
-                title = scope.location
-                if each.name == "location":
-                    title = f"location {self.show(' '.join(each.arguments))}"
-                self._http(each.block, replace(scope, location=title, path=path_within(each, scope.path, self.show)))
-            elif each.name == "proxy_pass":
-                server = f" of server {self.show(scope.server)}" if scope.server else ""
-                self._forward(each, f"{scope.location or 'proxy_pass'}{server}", scope)
+        for directive in directives:
+            if directive.name == "server" and directive.block is not None:
+                listeners = self.servers.listeners(directive)
+                server_scope = replace(scope, server=_server_title(directive), location="", listeners=listeners)
+                self._read_http(directive.block, server_scope)
+            elif directive.name == "include":  # only the include of a missing file remains in the tree
+                why = self._missing_include_message(directive)
+                self.undecided.append(Missing.of(Reason.UNREADABLE, directive.where, why))
+            elif directive.name in _WITHIN_LOCATION and directive.block is not None:
+                location = scope.location
+                if directive.name == "location":
+                    location = f"location {self.redact(' '.join(directive.arguments))}"
+                url_path = path_within(directive, scope.path, self.redact)
+                self._read_http(directive.block, replace(scope, location=location, path=url_path))
+            elif directive.name == "proxy_pass":
+                title = scope.location or "proxy_pass"
+                if scope.server:
+                    title += f" of server {self.redact(scope.server)}"
+                self._read_proxy_pass(directive, title, scope)
 
-    def _forward(self, directive: Directive, title: str, scope: _Scope) -> None:
+    def _read_proxy_pass(self, directive: Directive, title: str, scope: _Scope) -> None:
+        """Record a forwarding for each target that a ``proxy_pass`` can have, as a variable can have several values."""
         if len(directive.arguments) != 1:
             raise FormatError(
                 place_of(directive), "proxy_pass with one target", f"{len(directive.arguments)} arguments"
             )
-        written = directive.arguments[0]
+        (written,) = directive.arguments
         targets = self.maps.possible(written, scope.values) or (written,)
+        if len(targets) > 1:
+            scope = replace(scope, path=None)  # no path is certain to reach a particular target
         for target in targets:
-            # with several targets, no path is certain to reach this one
-            self._forward_to(target, directive, title, scope if len(targets) == 1 else replace(scope, path=None))
+            self._record_forwarding(target, directive.where, title, scope)
 
-    def _forward_to(self, target: str, directive: Directive, title: str, scope: _Scope) -> None:
-        level = scope.level
-        wrappers = scope.wrappers
-        layer = Layer.TCP if level is None else Layer.HTTP
-        default = None
-        if level is not None:
-            match = _TARGET.match(target)
-            scheme, target = (match[1], match[2]) if match else ("", target)
-            default = _PORTS.get(scheme)
-            wrappers = ((Wrapper.TLS, directive.where),) if scheme == "https" else ()
-            target = _PATH.sub("", target).rpartition("@")[2]
+    def _record_forwarding(self, target: str, where: str, title: str, scope: _Scope) -> None:
+        """Add a forwarding to the pool that a target of ``proxy_pass`` names: an upstream, or else a single address.
+
+        A target that still has a variable is recorded as undecided instead.
+        """
+        if scope.level is None:  # only HTTP blocks have the settings of a handshake
+            layer = Layer.TCP
+            scheme = ""
+            wrappers = scope.wrappers
+        else:
+            layer = Layer.HTTP
+            scheme, target = _scheme_and_address(target)
+            wrappers = ((Wrapper.TLS, where),) if scheme == "https" else ()
         if "$" in target:
-            self.undecided.append(_unknown(directive.where, f"proxy_pass to {self.show(target)}: its destination"))
+            self.undecided.append(_unknown(where, f"proxy_pass to {self.redact(target)}: its destination"))
             return
-        handshake = obstacles(level, directive.where, self.maps, self.show) if level is not None else _NO_HANDSHAKE
+        blockers = _NO_HANDSHAKE if scope.level is None else obstacles(scope.level, where, self.maps, self.redact)
+        expand_variables = partial(self._expand, scope)
         forwarding = Forwarding(
             title,
-            directive.where,
+            where,
             layer,
-            handshake,
+            blockers,
             wrappers=wrappers,
             listeners=scope.listeners,
             path=scope.path,
-            timeouts=scope.timeouts or nginx_inherited.default_timeout(_IDLE[layer], directive.where),
-            policies=nginx_inherited.policies(
-                scope.header_lines, partial(self._expand, scope), directive.where, self.show
-            ),
+            timeouts=scope.timeouts or nginx_inherited.default_timeout(_IDLE_TIMEOUTS[layer], where),
+            policies=nginx_inherited.policies(scope.header_lines, expand_variables, where, self.redact),
         )
-        draft = self.drafts.get((layer, target.lower())) or self._single(target, default, layer, directive.where)
-        self.used_by.setdefault(id(draft), []).append(forwarding)
+        upstream = self.pools.get((layer, target.lower()))
+        pool = upstream or self._pool_of_address(target, _DEFAULT_PORTS.get(scheme), layer, where)
+        self.forwardings_by_pool_id.setdefault(id(pool), []).append(forwarding)
 
     def _expand(self, scope: _Scope, text: str) -> str:
         """Replace the variables in the value of a header, if they can have only one value."""
-        names = {name for each in scope.listeners for name in each.names}
-        own = dict.fromkeys(("host", "server_name"), tuple(names)) if len(names) == 1 else {}
-        found = self.maps.possible(text, {**own, **scope.values}) or ()
-        return found[0] if len(found) == 1 else text
+        server_names: set[str] = set()
+        for listener in scope.listeners:
+            server_names.update(listener.names)
+        # $host and $server_name are known only in a server with one name
+        name_variables = dict.fromkeys(("host", "server_name"), tuple(server_names)) if len(server_names) == 1 else {}
+        expansions = self.maps.possible(text, {**name_variables, **scope.values}) or ()
+        return expansions[0] if len(expansions) == 1 else text
 
-    def _single(self, target: str, default: int | None, layer: Layer, where: str) -> Pool:
-        split = host_port(target, default) if not target.startswith("unix:") else None
-        address = self.show(target)
-        server = PoolServer(address, split[0] if split else None, split[1] if split else None, where)
-        key = (layer, f"{server.host}:{server.port}" if split else target)
-        only = Seen("one address", where)
-        return self.drafts.setdefault(key, Pool(f"proxy_pass to {address}", where, False, (server,), only, ()))  # noqa: FBT003
+    def _pool_of_address(self, target: str, default_port: int | None, layer: Layer, where: str) -> Pool:
+        """Return the pool of a target that is not an upstream. All forwardings to one host and port share a pool."""
+        host, port = _host_and_port(target, default_port)
+        address = self.redact(target)
+        server = PoolServer(address, host, port, where)
+        affinity = Seen("one address", where)
+        pool = Pool(f"proxy_pass to {address}", where, named=False, servers=(server,), affinity=affinity, used_by=())
+        name = target if host is None else f"{host}:{port}"
+        return self.pools.setdefault((layer, name), pool)
 
 
-def _inside(tree: Iterable[Directive], name: str) -> Iterator[Directive]:
-    return chain.from_iterable(each.block or () for each in tree if each.name == name)
+def _host_and_port(address: str, default_port: int | None) -> tuple[str | None, int | None]:
+    """Split the address of a server. A socket file or an invalid address has neither a host nor a port."""
+    split = None if address.startswith("unix:") else host_port(address, default_port)
+    return split or (None, None)
+
+
+def _scheme_and_address(target: str) -> tuple[str, str]:
+    """Split the URL of an HTTP ``proxy_pass``, and drop its login and its path. The scheme is empty if it has none."""
+    match = _TARGET.match(target)
+    scheme, authority = match.groups() if match else ("", target)
+    _, _, address = _PATH_VARIABLES.sub("", authority).rpartition("@")
+    return scheme, address
+
+
+def _children_of_all(tree: Iterable[Directive], name: str) -> Iterator[Directive]:
+    return chain.from_iterable(directive.block or () for directive in tree if directive.name == name)
 
 
 def _child(directive: Directive, name: str) -> Directive | None:
-    return next((each for each in directive.block or () if each.name == name), None)
+    return next((child for child in directive.block or () if child.name == name), None)
 
 
-def _named(server: Directive) -> str:
+def _server_title(server: Directive) -> str:
     names = _child(server, "server_name")
-    return names.arguments[0] if names and names.arguments and names.arguments[0] else _listens(server)
+    return names.arguments[0] if names and names.arguments and names.arguments[0] else _listen_title(server)
 
 
-def _listens(server: Directive) -> str:
+def _listen_title(server: Directive) -> str:
     listen = _child(server, "listen")
     return f"on {listen.arguments[0]}" if listen and listen.arguments else ""

@@ -8,7 +8,7 @@ to lose all that stand in its server.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct, field
@@ -39,43 +39,60 @@ class Level(Struct, frozen=True):
 
     def within(self, block: Iterable[Directive]) -> Level:
         """Return the settings in effect in a nested block. Raises ``FormatError``."""
-        own: dict[str, Directive] = {}
+        headers: dict[str, Directive] = {}
         level = self
-        for each in block:
-            if each.name == "proxy_http_version":
-                level = replace(level, version=_taking(each, 1))
-            elif each.name == "include":
-                level = replace(level, missing=each)
-            elif each.name == "proxy_set_header":
-                own.setdefault(_taking(each, 2).arguments[0].lower(), each)
-        return replace(level, headers=own, shadowed={**self.shadowed, **self.headers}) if own else level
+        for directive in block:
+            if directive.name == "proxy_http_version":
+                level = replace(level, version=_require_arguments(directive, 1))
+            elif directive.name == "include":
+                level = replace(level, missing=directive)
+            elif directive.name == "proxy_set_header":
+                name, _ = _require_arguments(directive, 2).arguments
+                headers.setdefault(name.lower(), directive)
+        if not headers:
+            return level
+        # one proxy_set_header in a block replaces all those of the outer blocks
+        return replace(level, headers=headers, shadowed={**self.shadowed, **self.headers})
 
 
-def obstacles(level: Level, where: str, maps: Maps, show: Callable[[str], str]) -> Evidence[tuple[Obstacle, ...]]:
-    """Return the settings that stop the ``proxy_pass`` at ``where`` from forwarding a handshake."""
-    found: list[Obstacle] = []
+def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]) -> Evidence[tuple[Obstacle, ...]]:
+    """Return the settings that stop the ``proxy_pass`` at ``where`` from forwarding a WebSocket handshake.
+
+    A handshake needs HTTP/1.1 and the headers Upgrade and Connection, which nginx drops by default. The result is
+    unknown if a missing include may correct the faults, or if there are none but the value of a header is unknown.
+    """
+    blockers = list(_version_blockers(level.version, where, redact))
     undecided: Missing | None = None
-    version = level.version
-    if version is None:
-        found.append(Obstacle(where, VERSION, "not set: HTTP/1.0 before nginx 1.29.7"))
-    elif version.arguments[0] != "1.1":
-        found.append(Obstacle(version.where, VERSION, f"proxy_http_version {show(header_value(version.arguments[0]))}"))
-    for name, line, passes in (("upgrade", UPGRADE, _is_websocket), ("connection", CONNECTION, _asks_upgrade)):
+    for name, expected, is_valid in (("upgrade", UPGRADE, _is_websocket), ("connection", CONNECTION, _asks_upgrade)):
         header = level.headers.get(name)
         if header is None:
-            found.append(Obstacle(where, line, _absent(name, level)))
+            blockers.append(Obstacle(where, expected, _why_absent(name, level)))
             continue
-        value = maps.in_handshake(header.arguments[1])
-        shown = f"proxy_set_header {header.arguments[0]} {show(header_value(header.arguments[1])) or EMPTY}"
+        written_name, written_value = header.arguments
+        value = maps.in_handshake(written_value)
+        shown_value = redact(header_value(written_value)) or EMPTY
+        shown = f"proxy_set_header {written_name} {shown_value}"
         if value is None:
             why = f"{shown}: the configuration alone does not show its value in a handshake"
             undecided = Missing.of(Reason.UNREADABLE, header.where, why)
-        elif not passes(value):
-            found.append(Obstacle(header.where, line, shown))
-    if found and level.missing is not None:
-        why = f"the file {show(level.missing.arguments[0])} is missing, which may set headers"
-        return Missing.of(Reason.UNREADABLE, level.missing.where, why)
-    return undecided if undecided is not None and not found else Seen(tuple(found), where)
+        elif not is_valid(value):
+            blockers.append(Obstacle(header.where, expected, shown))
+    missing_include = level.missing
+    if blockers and missing_include is not None:
+        why = f"the file {redact(missing_include.arguments[0])} is missing, which may set headers"
+        return Missing.of(Reason.UNREADABLE, missing_include.where, why)
+    if undecided is not None and not blockers:
+        return undecided
+    return Seen(tuple(blockers), where)
+
+
+def _version_blockers(version: Directive | None, where: str, redact: Callable[[str], str]) -> Iterator[Obstacle]:
+    """Yield a blocker unless ``proxy_http_version`` is set to 1.1."""
+    if version is None:
+        yield Obstacle(where, VERSION, "not set: HTTP/1.0 before nginx 1.29.7")
+    elif version.arguments[0] != "1.1":
+        shown = redact(header_value(version.arguments[0]))
+        yield Obstacle(version.where, VERSION, f"proxy_http_version {shown}")
 
 
 _HEADER_VALUE: Final = re.compile(
@@ -97,13 +114,13 @@ def _asks_upgrade(value: str) -> bool:
     return "upgrade" in (word.strip().lower() for word in value.split(","))
 
 
-def _absent(name: str, level: Level) -> str:
+def _why_absent(name: str, level: Level) -> str:
     if name in level.shadowed:
         return f"not set: the headers of this block replace the one at {level.shadowed[name].where}"
     return "not set"
 
 
-def _taking(directive: Directive, count: int) -> Directive:
+def _require_arguments(directive: Directive, count: int) -> Directive:
     if len(directive.arguments) != count:
         expected = f"{directive.name} with {plural(count, 'argument')}"
         raise FormatError(place_of(directive), expected, str(len(directive.arguments)))

@@ -22,41 +22,47 @@ def default_timeout(setting: TimeoutSetting, where: str) -> Timeouts:
 
 def timeouts_within(block: Sequence[Directive], setting: TimeoutSetting, outer: Timeouts | None) -> Timeouts | None:
     """Return the idle timeout in a block; ``None`` if neither it nor an outer block sets one."""
-    own = next((each for each in block if each.name == setting), None)
-    if own is not None:
-        return timeout(setting, " ".join(own.arguments), own.where)
+    line = next((directive for directive in block if directive.name == setting), None)
+    if line is not None:
+        return timeout(setting, " ".join(line.arguments), line.where)
     return _missing_include(block, setting) or outer
 
 
 def policy_lines(block: Sequence[Directive], outer: tuple[Directive, ...]) -> tuple[Directive, ...]:
     """Return the lines that may set headers in a block. One ``add_header`` replaces all those of outer blocks."""
-    own = tuple(each for each in block if each.name in {"add_header", "more_set_headers", "include"})
-    modes = [each.arguments for each in block if each.name == "add_header_inherit"]
-    replaces = ("off",) in modes or (("merge",) not in modes and any(each.name == "add_header" for each in own))
-    return (*(each for each in outer if not replaces or each.name == "more_set_headers"), *own)
+    lines = tuple(line for line in block if line.name in {"add_header", "more_set_headers", "include"})
+    inherit_modes = [line.arguments for line in block if line.name == "add_header_inherit"]
+    has_add_header = any(line.name == "add_header" for line in lines)
+    replaces_outer = ("off",) in inherit_modes or (has_add_header and ("merge",) not in inherit_modes)
+    inherited = [line for line in outer if not replaces_outer or line.name == "more_set_headers"]
+    return (*inherited, *lines)
 
 
 def policies(
-    lines: Sequence[Directive], expand: Callable[[str], str], where: str, show: Callable[[str], str]
+    lines: Sequence[Directive], expand: Callable[[str], str], where: str, redact: Callable[[str], str]
 ) -> Policies:
-    """Return the content security policies that these lines set. ``expand`` replaces the known variables."""
-    added = [
-        (each.arguments[1], each.where)
-        for each in lines
-        if each.name == "add_header" and len(each.arguments) > 1 and each.arguments[0].lower() == HEADER
-    ]
-    replaced = [
-        (argument.partition(":")[2], each.where)
-        for each in lines
-        if each.name == "more_set_headers"
-        for argument in each.arguments
-        if argument.lower().startswith(f"{HEADER}:")
-    ]
-    every = (content_policy.parse(expand(value), place, show) for value, place in replaced[-1:] or added)
-    found = content_policy.joined(every, where)
-    return found if added or replaced else _missing_include(lines, "a content security policy") or found
+    """Return the content security policies that these lines set. ``expand`` replaces the known variables.
+
+    Each ``add_header`` adds a policy, but the last ``more_set_headers`` replaces all others. If no line sets a policy,
+    a missing include makes the result unknown.
+    """
+    added: list[tuple[str, str]] = []
+    replacement: list[tuple[str, str]] = []
+    for line in lines:
+        if line.name == "add_header" and len(line.arguments) > 1 and line.arguments[0].lower() == HEADER:
+            added.append((line.arguments[1], line.where))
+        elif line.name == "more_set_headers":
+            for argument in line.arguments:
+                name, colon, value = argument.partition(":")
+                if colon and name.lower() == HEADER:
+                    replacement = [(value, line.where)]
+    headers = replacement or added
+    if not headers:
+        return _missing_include(lines, "a content security policy") or Seen((), where)
+    parsed = (content_policy.parse(expand(value), place, redact) for value, place in headers)
+    return content_policy.joined(parsed, where)
 
 
 def _missing_include(block: Sequence[Directive], what: str) -> Missing | None:
-    where = next((each.where for each in block if each.name == "include"), None)
+    where = next((directive.where for directive in block if directive.name == "include"), None)
     return Missing.of(Reason.NOT_IN_PROXY_FILE, where, f"a missing include may set {what}") if where else None

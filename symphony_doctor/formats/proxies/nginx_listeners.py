@@ -18,8 +18,9 @@ _PLAIN_PATTERN: Final = re.compile(r"\^(/[\w/-]*)(?:/\?)?(?:\(?\.\*\)?)?\$?")
 class Servers:
     """The servers of ``http`` or ``stream``. Those on one address share its ``listen`` options, such as ``ssl``."""
 
-    def __init__(self, block: Sequence[Directive], show: Callable[[str], str]) -> None:
-        self.show = show
+    def __init__(self, block: Sequence[Directive], redact: Callable[[str], str]) -> None:
+        """Collect the options of each address, and its default server: the one marked so, or else the first."""
+        self.redact = redact
         self.certificates = _named(block, "ssl_certificate")
         self.options: dict[_Address, set[str]] = {}
         self.default: dict[_Address, Directive] = {}
@@ -30,32 +31,49 @@ class Servers:
                     self.default[address] = server
 
     def listeners(self, server: Directive) -> tuple[ProxyListener, ...]:
-        """Return the listeners of one of the servers."""
-        inside = server.block or ()
-        written = [name for each in _named(inside, "server_name") for name in each.arguments]
-        # .example.com stands for the name and all below it
-        names = [each for name in written for each in ((name[1:], f"*{name}") if name[:1] == "." else (name,))]
-        has_patterns = any(name.startswith(("~", "$")) or name.endswith("*") for name in written)
-        files = [each.arguments[0] for each in _named(inside, "ssl_certificate") or self.certificates if each.arguments]
-        found = []
+        """Return a listener for each TCP address of a ``server`` block."""
+        block = server.block or ()
+        written_names: list[str] = []
+        for line in _named(block, "server_name"):
+            written_names += line.arguments
+        has_name_patterns = any(name.startswith(("~", "$")) or name.endswith("*") for name in written_names)
+        has_ssl_directive = any(line.arguments == ("on",) for line in _named(block, "ssl"))
+        files = self._certificate_files(block)
+        listeners = []
         for address, _, where in _listens(server):
             options = self.options.get(address, set())
-            tls = "ssl" in options or any(each.arguments == ("on",) for each in _named(inside, "ssl"))
-            found.append(
-                ProxyListener(
-                    where,
-                    *address,
-                    tls=tls,
-                    names=host_names(names, self.show),
-                    takes_other_names=has_patterns or self.default.get(address, server) is server,
-                    certificate_files=tuple(self.show(each) for each in files if tls and not re.search(r"\$|:", each)),
-                    expects_proxy_protocol="proxy_protocol" in options,
-                )
+            tls = "ssl" in options or has_ssl_directive
+            is_default_server = self.default.get(address, server) is server
+            listener = ProxyListener(
+                where,
+                *address,
+                tls=tls,
+                names=host_names(_with_wildcards(written_names), self.redact),
+                takes_other_names=has_name_patterns or is_default_server,
+                certificate_files=tuple(map(self.redact, files)) if tls else (),
+                expects_proxy_protocol="proxy_protocol" in options,
             )
-        return tuple(found)
+            listeners.append(listener)
+        return tuple(listeners)
+
+    def _certificate_files(self, block: Iterable[Directive]) -> list[str]:
+        """Return the certificate files of a server, or else of the outer block. Omit variables and ``data:``."""
+        lines = _named(block, "ssl_certificate") or self.certificates
+        values = [line.arguments[0] for line in lines if line.arguments]
+        return [value for value in values if not re.search(r"\$|:", value)]
 
 
-def path_within(block: Directive, outer: str | None, show: Callable[[str], str]) -> str | None:
+def _with_wildcards(names: Iterable[str]) -> Iterator[str]:
+    """Yield the names of a server. ``.example.com`` stands for example.com and ``*.example.com``."""
+    for name in names:
+        if name.startswith("."):
+            yield name[1:]
+            yield f"*{name}"
+        else:
+            yield name
+
+
+def path_within(block: Directive, outer: str | None, redact: Callable[[str], str]) -> str | None:
     """Return a path that leads into a ``location``, an ``if`` or a ``limit_except``; ``None`` if none is certain."""
     if block.name != "location":
         return outer if block.name == "if" and "$http_upgrade" in " ".join(block.arguments) else None
@@ -63,11 +81,11 @@ def path_within(block: Directive, outer: str | None, show: Callable[[str], str])
     if modifier in (["~"], ["~*"]):
         match = _PLAIN_PATTERN.fullmatch(path)
         path = match[1] if match else ""
-    return plain_path(path.removeprefix("="), show)
+    return plain_path(path.removeprefix("="), redact)
 
 
 def _named(block: Iterable[Directive], name: str) -> list[Directive]:
-    return [each for each in block if each.name == name]
+    return [directive for directive in block if directive.name == name]
 
 
 def _listens(server: Directive) -> Iterator[tuple[_Address, tuple[str, ...], str]]:

@@ -70,7 +70,11 @@ class _Reader:
         return tree
 
     def _expand(self, statements: list[dict[str, Any]], path: str, depth: int) -> tuple[Directive, ...]:
-        found: list[Directive] = []
+        """Convert the statements that crossplane has parsed to directives, with each ``include`` replaced by its files.
+
+        Raises ``FormatError`` if there are too many directives, or they are nested too deeply.
+        """
+        directives: list[Directive] = []
         for statement in statements:
             place = Position(path, statement["line"], 1)
             self.count += 1
@@ -81,44 +85,56 @@ class _Reader:
             name = statement["directive"]
             arguments = tuple(statement["args"])
             if name == "include":
-                found += self._include(arguments, place, depth)
+                directives += self._include(arguments, place, depth)
             else:
                 block = self._expand(statement["block"], path, depth + 1) if "block" in statement else None
-                found.append(Directive(name, arguments, f"{path}:{place.line}", block))
-        return tuple(found)
+                directives.append(Directive(name, arguments, f"{path}:{place.line}", block))
+        return tuple(directives)
 
     def _include(self, arguments: tuple[str, ...], place: Position, depth: int) -> Iterator[Directive]:
+        """Yield the directives of the files that an ``include`` names, or the ``include`` itself if they are missing.
+
+        Raises ``FormatError`` for an unreadable file, and for a file that includes itself.
+        """
         if len(arguments) != 1:
             raise FormatError(place, "include with one file", f"{len(arguments)} arguments")
+        where = f"{place.file}:{place.line}"
         try:
             files = list(self.read_include(arguments[0]))
         except FileNotFoundError:
             # a copied configuration often lacks some files; the others are still checked
-            yield Directive("include", arguments, f"{place.file}:{place.line}")
+            yield Directive("include", arguments, where)
             return
         except OSError as error:
             raise FormatError(place, "a readable include", f"the error {error}") from None
-        for included, data in files:
-            if included in self.open:
-                raise FormatError(place, "includes without a loop", f"{included}, which includes itself")
-            found = self.read(data, included, depth + 1)
-            # a file that is missing here has no lines: the place that includes it is the one to change
-            is_known = included.startswith(KNOWN)
-            yield from (replace(each, where=f"{place.file}:{place.line}") if is_known else each for each in found)
+        for path, data in files:
+            if path in self.open:
+                raise FormatError(place, "includes without a loop", f"{path}, which includes itself")
+            directives = self.read(data, path, depth + 1)
+            is_standard_content = path.startswith(KNOWN)
+            if is_standard_content:
+                # it stands in for a missing file, so the line to change is that of the include
+                yield from (replace(directive, where=where) for directive in directives)
+            else:
+                yield from directives
 
 
 def _parse_file(data: bytes, path: str) -> list[dict[str, Any]]:
+    """Return crossplane's statements for one file, without following its includes. Raises ``FormatError``."""
     import crossplane  # noqa: PLC0415 - only where there is a load balancer to read
 
     if b"\0" in data:
-        raise FormatError(Position(path, data[: data.index(b"\0")].count(b"\n") + 1, 1), "text", "a NUL byte")
+        line = data.count(b"\n", 0, data.index(b"\0")) + 1
+        raise FormatError(Position(path, line, 1), "text", "a NUL byte")
     # without a final line feed, crossplane silently drops the last word
     with _in_memory(data + b"\n") as name:
         _check_statements(crossplane.lex(name), path)
         payload = crossplane.parse(name, single=True, check_ctx=False, check_args=False)
-    for error in payload["errors"]:
-        raise FormatError(Position(path, error["line"] or 1, 1), "an nginx configuration", "something else")
-    statements: list[dict[str, Any]] = payload["config"][0]["parsed"]
+    if payload["errors"]:
+        first_error = payload["errors"][0]
+        raise FormatError(Position(path, first_error["line"] or 1, 1), "an nginx configuration", "something else")
+    only_file = payload["config"][0]
+    statements: list[dict[str, Any]] = only_file["parsed"]
     return statements
 
 
@@ -126,28 +142,30 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
     """Refuse the errors that crossplane misses: an unterminated statement, or a block without a name."""
     import crossplane.errors  # noqa: PLC0415
 
-    before = ";"
-    line = 1
+    is_in_statement = False
+    last_line = 1
     depth = 0
     try:
-        for token, at, quoted in tokens:
-            if token.startswith("#") and not quoted:
+        for token, line, is_quoted in tokens:
+            is_comment = token.startswith("#") and not is_quoted
+            if is_comment:
                 continue
-            sign = token if token in {";", "{", "}"} and not quoted else ""
-            if sign == "}" and not before:
-                raise FormatError(Position(path, at, 1), '";"', '"}"')
-            if sign in {";", "{"} and before:
-                raise FormatError(Position(path, at, 1), "a directive", f'"{sign}"')
-            depth += {"{": 1, "}": -1}.get(sign, 0)
+            delimiter = token if token in {";", "{", "}"} and not is_quoted else ""
+            if delimiter == "}" and is_in_statement:
+                raise FormatError(Position(path, line, 1), '";"', '"}"')
+            if delimiter in {";", "{"} and not is_in_statement:
+                raise FormatError(Position(path, line, 1), "a directive", f'"{delimiter}"')
+            depth += {"{": 1, "}": -1}.get(delimiter, 0)
             if depth > DEPTH:  # crossplane would hit the recursion limit, whose message varies
-                raise FormatError(Position(path, at, 1), f"at most {DEPTH} nested blocks", "more")
-            before = sign
-            line = at
+                raise FormatError(Position(path, line, 1), f"at most {DEPTH} nested blocks", "more")
+            is_in_statement = not delimiter
+            last_line = line
     except crossplane.errors.NgxParserSyntaxError as error:
         # the error has a text such as: unexpected "}"
-        raise FormatError(Position(path, error.lineno or line, 1), "balanced braces", str(error.strerror)) from None
-    if not before:
-        raise FormatError(Position(path, line, 1), '";"', "the end of the file")
+        place = Position(path, error.lineno or last_line, 1)
+        raise FormatError(place, "balanced braces", str(error.strerror)) from None
+    if is_in_statement:
+        raise FormatError(Position(path, last_line, 1), '";"', "the end of the file")
 
 
 @contextmanager

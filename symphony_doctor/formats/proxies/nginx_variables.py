@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from itertools import product
 from typing import Final, TypeAlias
 
 from symphony_doctor.formats.proxies.nginx_tree import Directive
@@ -37,16 +38,16 @@ _STEADY: Final = frozenset(
     }
 )  # fmt: skip
 
-_LONGEST: Final = 100
+_MAX_PATTERN_CHARACTERS: Final = 100
 """Maximum characters of a pattern, and of the text that it is matched against."""
 
-_HEAVY: Final = re.compile(r"\)[*+{]|(?:[*+}].*){5}|\{[0-9,]{4}|\[\[|--|&&|~~|\|\|", re.DOTALL)
+_RISKY_REGEX: Final = re.compile(r"\)[*+{]|(?:[*+}].*){5}|\{[0-9,]{4}|\[\[|--|&&|~~|\|\|", re.DOTALL)
 """Regex constructs that can be very slow, or that Python warns about and reads differently from nginx."""
 
 _OF_GEO: Final = frozenset({"proxy", "proxy_recursive", "ranges", "delete"})
 """Directives of a ``geo`` block that do not define a value."""
 
-_DEPTH = 5
+_MAX_DEPTH = 5
 """Maximum depth of maps that refer to other maps."""
 
 
@@ -72,7 +73,7 @@ def is_of_the_client(key: str) -> bool | None:
 Values: TypeAlias = Mapping[str, tuple[str, ...]]
 """The values that a variable can have, by its name; one that is missing may have any."""
 
-_KEPT: Final = frozenset({"scheme", "request_uri", "uri", "document_uri", "args", "is_args"})
+_UNEXPANDED: Final = frozenset({"scheme", "request_uri", "uri", "document_uri", "args", "is_args"})
 """Variables that do not select the server, and stay unexpanded."""
 
 _MAX_VALUES: Final = 64
@@ -83,85 +84,114 @@ class Maps:
 
     def __init__(self, blocks: Iterable[Directive]) -> None:
         """Collect the ``map`` directives. Ignore those that lack a variable or a block."""
+        # for each variable: the text that is looked up, and the entries of its block
         self._maps: dict[str, tuple[str, tuple[Directive, ...]]] = {}
         for block in blocks:
-            source, name = ("$remote_addr", *block.arguments)[-2:] if block.arguments else ("", "")
-            if block.block is not None and name.startswith("$") and len(block.arguments) <= 2:  # noqa: PLR2004
-                entries = (each for each in block.block if block.name != "geo" or each.name not in _OF_GEO)
-                self._maps[name.removeprefix("$").strip("{}").lower()] = source, tuple(entries)
+            match block.arguments:
+                case (source, variable):
+                    pass
+                case (variable,):
+                    source = "$remote_addr"  # the default of geo
+                case _:
+                    continue
+            if block.block is not None and variable.startswith("$"):
+                name = variable.removeprefix("$").strip("{}").lower()
+                entries = (entry for entry in block.block if block.name != "geo" or entry.name not in _OF_GEO)
+                self._maps[name] = source, tuple(entries)
 
     def in_handshake(self, text: str, depth: int = 0) -> str | None:
         """Expand the variables in a text for a WebSocket handshake; ``None`` if the result is unknown."""
         values: dict[str, str] = {}
         for name in names_in(text):
-            value = self._value(name.lower(), depth)
+            value = self._handshake_value(name.lower(), depth)
             if value is None:
                 return None
             values[name] = value
         return VARIABLE.sub(lambda match: values[match[1] or match[2]], text)
 
     def possible(self, text: str, values: Values, depth: int = 0) -> tuple[str, ...] | None:
-        """Return all possible expansions of a text with variables; ``None`` if they are unknown."""
-        found = [""]
-        at = 0
+        """Return every text that can result from replacing the variables; ``None`` if they are unknown or too many.
+
+        A variable has its ``values`` from ``set``, or else any value that its map lists.
+        """
+        beginnings = [""]
+        offset = 0
         for match in VARIABLE.finditer(text):
             name = (match[1] or match[2]).lower()
-            options = (match[0],) if name in _KEPT else values.get(name) or self._every(name, values, depth)
-            if options is None or len(found) * len(options) > _MAX_VALUES:
+            options: tuple[str, ...] | None
+            if name in _UNEXPANDED:
+                options = (match[0],)
+            else:
+                options = values.get(name) or self._listed_values(name, values, depth)
+            if options is None or len(beginnings) * len(options) > _MAX_VALUES:
                 return None
-            found = [before + text[at : match.start()] + option for before in found for option in options]
-            at = match.end()
-        return tuple(dict.fromkeys(each + text[at:] for each in found))
+            constant = text[offset : match.start()]
+            beginnings = [beginning + constant + option for beginning, option in product(beginnings, options)]
+            offset = match.end()
+        return tuple(dict.fromkeys(beginning + text[offset:] for beginning in beginnings))
 
-    def _every(self, name: str, values: Values, depth: int) -> tuple[str, ...] | None:
-        """Return all values that a map lists."""
-        if name not in self._maps or depth > _DEPTH:
+    def _listed_values(self, name: str, values: Values, depth: int) -> tuple[str, ...] | None:
+        """Return the non-empty values that the map of a variable lists; ``None`` without any, or if one is unknown."""
+        if name not in self._maps or depth > _MAX_DEPTH:
             return None
-        found: list[str] = []
-        for entry in self._maps[name][1]:
+        _, entries = self._maps[name]
+        listed: list[str] = []
+        for entry in entries:
             if entry.name == "include":
-                return None
-            for value in entry.arguments[:1]:
-                options = self.possible(value, values, depth + 1)
+                return None  # the missing file may list further values
+            if entry.arguments:
+                options = self.possible(entry.arguments[0], values, depth + 1)
                 if options is None:
                     return None
-                found += filter(None, options)
-        return tuple(dict.fromkeys(found)) or None
+                listed += filter(None, options)
+        return tuple(dict.fromkeys(listed)) or None
 
-    def _value(self, name: str, depth: int) -> str | None:
+    def _handshake_value(self, name: str, depth: int) -> str | None:
+        """Return the value that a variable has during a WebSocket handshake; ``None`` if it is unknown."""
         if name in _HANDSHAKE:
             return _HANDSHAKE[name]
-        if name not in self._maps or depth > _DEPTH:
+        if name not in self._maps or depth > _MAX_DEPTH:
             return None
         source, entries = self._maps[name]
-        given = self.in_handshake(source, depth + 1)
-        if given is None:
+        source_value = self.in_handshake(source, depth + 1)
+        if source_value is None:
             return None
-        chosen = _chosen(given, entries)
+        chosen = _look_up(source_value, entries)
         return None if chosen is None else self.in_handshake(chosen, depth + 1)
 
 
-def _chosen(given: str, entries: Iterable[Directive]) -> str | None:
-    """Choose as nginx does: the exact string, then the first pattern that matches, then the default."""
+def _look_up(source_value: str, entries: Iterable[Directive]) -> str | None:
+    """Return the value that a ``map`` gives for a text; ``None`` if one of its patterns cannot be evaluated safely.
+
+    As in nginx, the exact string wins, then the first pattern that matches, then the default.
+    """
     default = ""
     by_pattern = None
     for entry in entries:
         if len(entry.arguments) != 1:
-            continue  # hostnames, volatile
+            continue  # a flag such as hostnames or volatile
         key = entry.name
         value = entry.arguments[0]
         if key == "default":
             default = value
         elif key.startswith("~"):
-            written = key.lstrip("~").removeprefix("*")
-            if len(given) > _LONGEST or len(written) > _LONGEST or _HEAVY.search(written):
+            pattern = _compile_key(key)
+            if pattern is None or len(source_value) > _MAX_PATTERN_CHARACTERS:
                 return None
-            try:
-                pattern = re.compile(written, re.IGNORECASE if key[1:2] == "*" else 0)
-            except (re.error, ArithmeticError):
-                return None
-            if by_pattern is None and pattern.search(given):
+            if by_pattern is None and pattern.search(source_value):
                 by_pattern = value
-        elif key.removeprefix("\\").lower() == given.lower():
+        elif key.removeprefix("\\").lower() == source_value.lower():
             return value
     return default if by_pattern is None else by_pattern
+
+
+def _compile_key(key: str) -> re.Pattern[str] | None:
+    """Compile a key ``~PATTERN``, or ``~*PATTERN`` without case; return ``None`` if it is invalid or risky."""
+    written = key.lstrip("~").removeprefix("*")
+    if len(written) > _MAX_PATTERN_CHARACTERS or _RISKY_REGEX.search(written):
+        return None
+    flags = re.IGNORECASE if key.startswith("~*") else 0
+    try:
+        return re.compile(written, flags)
+    except (re.error, ArithmeticError):
+        return None

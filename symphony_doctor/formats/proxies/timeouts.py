@@ -26,7 +26,11 @@ def timeout(setting: TimeoutSetting, written: str, where: str, *, unit: float = 
     return Seen((ProxyTimeout(setting, seconds, where),) if seconds else (), where)
 
 
-def together(*every: Timeouts, where: str) -> Timeouts:
-    """Return the timeouts of several settings that all apply."""
-    unknown = next((each for each in every if isinstance(each, Missing)), None)
-    return unknown or Seen(tuple(one for each in every for one in each.get()), where)
+def together(*settings: Timeouts, where: str) -> Timeouts:
+    """Return the timeouts of several settings that all apply. If one of them is unknown, so is the result."""
+    timeouts: list[ProxyTimeout] = []
+    for setting in settings:
+        if isinstance(setting, Missing):
+            return setting
+        timeouts += setting.value
+    return Seen(tuple(timeouts), where)

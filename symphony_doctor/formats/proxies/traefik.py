@@ -17,7 +17,7 @@ from symphony_doctor.formats.position import FormatError, Position
 from symphony_doctor.formats.proxies import traefik_settings
 from symphony_doctor.formats.proxies.traefik_listeners import EntryPoint, entrance, entry_points
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
-from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer
+from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, Pool, PoolServer, Wrapper
 
 PROGRAM: Final = "Traefik"
 _BEGINS: Final = re.compile(
@@ -33,36 +33,36 @@ def is_traefik(data: bytes) -> bool:
     return _BEGINS.search(data) is not None
 
 
-def parse(data: bytes, path: str, show: Callable[[str], str]) -> Balancing:
-    """Read a dynamic configuration. Raises ``FormatError``."""
+def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
+    """Return the pools of a dynamic configuration. Raises ``FormatError`` if it is invalid or has no services."""
     text = data.decode("utf-8", "replace")
     document = _load(text, path)
-    sections = {layer: _map(document.get(name)) for name, layer in (("http", Layer.HTTP), ("tcp", Layer.TCP))}
-    if not any(_map(section.get("services")) for section in sections.values()):
+    sections = {Layer.HTTP: _as_mapping(document.get("http")), Layer.TCP: _as_mapping(document.get("tcp"))}
+    if not any(_as_mapping(section.get("services")) for section in sections.values()):
         raise FormatError(
             Position(path, 1, 1), "services of Traefik", "none; they may be in a different file or in labels"
         )
     points = entry_points(_as_options(document.get("entryPoints")))
-    found = [
-        pool
-        for layer, section in sections.items()
-        for pool in pools(section, layer, points, partial(_place, text, path), show)
-    ]
-    return Balancing(PROGRAM, tuple(found))
+    locate = partial(_first_line_with, text, path)
+    all_pools: list[Pool] = []
+    for layer, section in sections.items():
+        all_pools += pools(section, layer, points, locate, redact)
+    return Balancing(PROGRAM, tuple(all_pools))
 
 
 def _load(text: str, path: str) -> Mapping[str, Any]:
+    """Parse a file as TOML if a line begins with a bracket, else as YAML. Raises ``FormatError``."""
     import yaml  # noqa: PLC0415 - only where there is such a file: start-up time
 
     try:
-        found = tomllib.loads(text) if re.search(r"^[ \t]*\[", text, re.MULTILINE) else yaml.safe_load(text)
+        document = tomllib.loads(text) if re.search(r"^[ \t]*\[", text, re.MULTILINE) else yaml.safe_load(text)
     # PyYAML raises the last two for a value that does not fit its tag, such as `!!timestamp x`
     except (tomllib.TOMLDecodeError, yaml.YAMLError, ValueError, RecursionError, AttributeError, LookupError):
         raise FormatError(Position(path, 1, 1), "YAML or TOML", "something else") from None
-    return _map(found)
+    return _as_mapping(document)
 
 
-def _map(value: object) -> Mapping[str, Any]:
+def _as_mapping(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
@@ -70,66 +70,91 @@ def pools(
     section: Mapping[str, Any],
     layer: Layer,
     points: Mapping[str, EntryPoint],
-    place: Callable[[str, str], str],
-    show: Callable[[str], str],
+    locate: Callable[[str, str], str],
+    redact: Callable[[str], str],
 ) -> Iterator[Pool]:
-    """Yield the services of a section; ``place`` returns the line of a name in a group, such as ``routers``."""
-    routers = {str(name): _map(each) for name, each in _map(section.get("routers")).items()}
-    for name, service in _map(section.get("services")).items():
-        balancer = _map(_map(service).get("loadBalancer"))
-        found = balancer.get("servers")
-        servers = [_map(each) for each in (found if isinstance(found, list) else ())]
-        addresses = (each.get("url") or each.get("address") for each in servers)
-        # take only strings: a structure of YAML aliases can be enormous when converted to text
-        written = [each for each in addresses if isinstance(each, str) and each]
-        if not written:
-            continue
-        where = place("services", str(name))
-        wrappers = tuple(
-            (each, place("wrappers", word)) for each, word in traefik_settings.wrappers(balancer, section, layer)
+    """Yield a pool for each service of the ``http`` or ``tcp`` section that lists servers.
+
+    ``points`` are Traefik's entry points. ``locate`` returns ``FILE:LINE`` for a group, such as ``routers``, and a name
+    in that group.
+    """
+
+    def forwarding(name: str, router: Mapping[str, Any], wrappers: tuple[tuple[Wrapper, str], ...]) -> Forwarding:
+        """Describe how a router leads to its service. ``wrappers`` are the protocols that the service adds."""
+        title = f"router {redact(name)}"
+        where = locate("routers", name)
+        listeners, path = entrance(router, layer, points, where, redact)
+        # Traefik passes handshakes on by itself, and its timeouts do not end an established connection
+        return Forwarding(
+            title,
+            where,
+            layer,
+            Seen((), where),
+            needs_tls=_needs_tls(layer, router),
+            wrappers=wrappers,
+            listeners=listeners,
+            path=path,
+            timeouts=Seen((), where),
+            policies=traefik_settings.policies(router, section, partial(locate, "middlewares"), where, redact),
         )
-        users = []
-        for router, each in routers.items():
-            if isinstance(service_of := each.get("service"), str) and service_of.partition("@")[0] == name:
-                title = f"router {show(router)}"
-                at = place("routers", router)
-                listeners, path = entrance(each, layer, points, at, show)
-                forwarding = Forwarding(
-                    title,
-                    at,
-                    layer,
-                    Seen((), at),
-                    _needs_tls(layer, each),
-                    wrappers=wrappers,
-                    listeners=listeners,
-                    path=path,
-                    timeouts=Seen((), at),
-                    policies=traefik_settings.policies(each, section, partial(place, "middlewares"), at, show),
-                )
-                users.append(forwarding)
-        affinity: Evidence[str] = Missing.of(Reason.NO_AFFINITY, where, "no sticky cookie")
-        if "cookie" in _map(balancer.get("sticky")):
-            affinity = Seen("sticky cookie", where)
-        elif balancer.get("strategy") == "hrw":
-            affinity = Seen("the address of the client (strategy hrw)", where)
+
+    routers = {str(name): _as_mapping(router) for name, router in _as_mapping(section.get("routers")).items()}
+    for service_name, service in _as_mapping(section.get("services")).items():
+        balancer = _as_mapping(_as_mapping(service).get("loadBalancer"))
+        addresses = _server_addresses(balancer)
+        if not addresses:
+            continue
+        where = locate("services", str(service_name))
+        wrapper_settings = traefik_settings.wrappers(balancer, section, layer)
+        wrappers = tuple((wrapper, locate("wrappers", setting)) for wrapper, setting in wrapper_settings)
+        used_by = [
+            forwarding(name, router, wrappers) for name, router in routers.items() if _leads_to(router, service_name)
+        ]
+        constant_addresses = [address for address in addresses if "{{" not in address]
+        has_template = len(constant_addresses) < len(addresses)
         yield Pool(
-            title=f"service {show(str(name))}",
+            title=f"service {redact(str(service_name))}",
             where=where,
             named=True,
-            servers=tuple(_server(each, place("servers", each), show) for each in written if "{{" not in each),
-            affinity=affinity,
-            used_by=tuple(users),
-            open_ended=f"{where}: a server address is a template" if any("{{" in each for each in written) else "",
+            servers=tuple(_server(address, locate("servers", address), redact) for address in constant_addresses),
+            affinity=_affinity(balancer, where),
+            used_by=tuple(used_by),
+            open_ended=f"{where}: a server address is a template" if has_template else "",
         )
+
+
+def _server_addresses(balancer: Mapping[str, Any]) -> list[str]:
+    """Return the ``url`` or the ``address`` of each server of a service's ``loadBalancer``."""
+    listed = balancer.get("servers")
+    if not isinstance(listed, list):
+        return []
+    addresses = (server.get("url") or server.get("address") for server in map(_as_mapping, listed))
+    # take only strings: a structure of YAML aliases can be enormous when converted to text
+    return [address for address in addresses if isinstance(address, str) and address]
+
+
+def _leads_to(router: Mapping[str, Any], service_name: str) -> bool:
+    """Tell whether a router names a service, with or without a provider such as ``@file``."""
+    reference = router.get("service")
+    return isinstance(reference, str) and reference.partition("@")[0] == service_name
+
+
+def _affinity(balancer: Mapping[str, Any], where: str) -> Evidence[str]:
+    """Return the setting of a ``loadBalancer`` that keeps a client on one server, or that there is none."""
+    if "cookie" in _as_mapping(balancer.get("sticky")):
+        return Seen("sticky cookie", where)
+    if balancer.get("strategy") == "hrw":
+        return Seen("the address of the client (strategy hrw)", where)
+    return Missing.of(Reason.NO_AFFINITY, where, "no sticky cookie")
 
 
 def _as_options(points: object) -> Iterator[str]:
     """Yield the entry points of a file that is the static configuration as well, as command-line options."""
-    for name, point in _map(points).items():
+    for name, point in _as_mapping(points).items():
         for key in ("address", "asDefault"):
-            if isinstance(value := _map(point).get(key), str | bool):
+            if isinstance(value := _as_mapping(point).get(key), str | bool):
                 yield f"--entrypoints.{name}.{key}={value}"
-        if "tls" in _map(_map(point).get("http")):
+        if "tls" in _as_mapping(_as_mapping(point).get("http")):
             yield f"--entrypoints.{name}.http.tls"
 
 
@@ -144,21 +169,29 @@ def _needs_tls(layer: Layer, router: Mapping[str, Any]) -> bool:
     tls = router.get("tls")
     if tls is None:
         return re.search(r"HostSNI\((?!\s*[`\"']\*[`\"']\s*\))", str(router.get("rule"))) is not None
-    return str(_map(tls).get("passthrough")).lower() == "true"
+    return str(_as_mapping(tls).get("passthrough")).lower() == "true"
 
 
-def _server(written: str, where: str, show: Callable[[str], str]) -> PoolServer:
-    match = _URL.fullmatch(written)
-    address, default = (match[2], 443 if match[1] == "https" else 80) if match else (written, None)
-    split = host_port(address, default)
-    return PoolServer(show(address), split[0] if split else None, split[1] if split else None, where)
+def _server(written: str, where: str, redact: Callable[[str], str]) -> PoolServer:
+    """Convert the URL of an HTTP server, or the address of a TCP server, which has no default port."""
+    address = written
+    default_port = None
+    if url := _URL.fullmatch(written):
+        scheme, address = url.groups()
+        default_port = 443 if scheme == "https" else 80
+    host, port = host_port(address, default_port) or (None, None)
+    return PoolServer(redact(address), host, port, where)
 
 
-def _place(text: str, path: str, group: str, word: str) -> str:
-    """Return the first line that contains a word. The YAML and TOML parsers return no positions."""
-    at = text.find(word)
+def _first_line_with(text: str, path: str, group: str, word: str) -> str:
+    """Return ``FILE:LINE`` of the first line with a word, else of line 1. The parsers return no positions.
+
+    For a middleware, return the line of the content security policy that follows its name.
+    """
+    offset = text.find(word)
     if group == "middlewares":
         header = re.search(rf"\b{re.escape(word)}(?:\s*:|\.headers)", text, re.IGNORECASE)
         policy = _POLICY.search(text, header.end() if header else 0)
-        at = policy.start() if policy else at
-    return f"{path}:{text.count(chr(10), 0, at) + 1 if at >= 0 else 1}"
+        offset = policy.start() if policy else offset
+    line = text.count("\n", 0, offset) + 1 if offset >= 0 else 1
+    return f"{path}:{line}"

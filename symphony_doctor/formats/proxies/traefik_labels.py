@@ -10,8 +10,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -31,9 +30,13 @@ PROGRAM: Final = "Traefik labels"
 _BEGINS: Final = re.compile(rb"^(?:services|include)\s*:", re.MULTILINE)
 _OPTION: Final = re.compile(r"traefik\.(http|tcp)\.(routers|services)\.([^.]+)\.(.+)", re.IGNORECASE)
 _MIDDLEWARE: Final = re.compile(r"traefik\.http\.middlewares\.([^.]+)\.(.+)")
-_PORT: Final = "loadbalancer.server.port"
+_PORT_OPTION: Final = "loadbalancer.server.port"
 _EXPOSED: Final = re.compile(r"providers\.(?:docker|swarm)\.exposedbydefault=(\w+)", re.IGNORECASE)
 _TRUE: Final = frozenset({"1", "t", "true"})
+
+
+_Definitions: TypeAlias = dict[tuple[Layer, str], dict[str, dict[str, str]]]
+"""The options in a container's labels: by layer and group (``routers`` or ``services``), then by name."""
 
 
 class _Server(Struct, frozen=True):
@@ -60,171 +63,239 @@ def is_compose(data: bytes) -> bool:
     return _BEGINS.search(data) is not None
 
 
-def parse(data: bytes, path: str, read_include: ReadInclude, show: Callable[[str], str]) -> Balancing:
-    """Read the labels of a Compose project, with its override and its variables. Raises ``FormatError``."""
+def parse(data: bytes, path: str, read_include: ReadInclude, redact: Callable[[str], str]) -> Balancing:
+    """Return the pools that Traefik makes of the labels of a Compose project. Raises ``FormatError`` without any."""
+    project = _read_project(data, path, read_include)
+    labels = _Labels(project, data.decode("utf-8", "replace"), path)
+    pools: list[Pool] = []
+    for layer in Layer:
+        pools += labels.pools(layer, redact)
+    if not pools:
+        raise FormatError(Position(path, 1, 1), "services with labels of Traefik", "none")
+    return Balancing(PROGRAM, tuple(pools))
 
-    def read(name: str) -> bytes | None:
+
+def _read_project(data: bytes, path: str, read_include: ReadInclude) -> compose_file.Project:
+    """Parse a Compose file with the variables of ``.env``. A file with a default name also gets its override file."""
+
+    def read_file(name: str) -> bytes | None:
         try:
             return next((content for _, content in read_include(name)), None)
         except OSError:
             return None
 
     files = [(data, path)]
-    name = path.rpartition("/")[2]
-    override = next(filter(None, map(read, compose_file.OVERRIDES)), None) if name in compose_file.NAMES else None
-    if override is not None:
-        files.append((override, path))
-    own = templates_of((read(".env") or b"").decode("utf-8", "replace"))
-    project = compose_file.parse(files, values_of(own, {}), read)
-    labels = _Labels(project, data.decode("utf-8", "replace"), path)
-    pools = [pool for layer in Layer for pool in labels.pools(layer, show)]
-    if not pools:
-        raise FormatError(Position(path, 1, 1), "services with labels of Traefik", "none")
-    return Balancing(PROGRAM, tuple(pools))
+    _, _, file_name = path.rpartition("/")
+    if file_name in compose_file.NAMES:
+        overrides = (content for content in map(read_file, compose_file.OVERRIDES) if content)
+        if first_override := next(overrides, None):
+            files.append((first_override, path))
+    env_file = read_file(".env") or b""
+    variables = values_of(templates_of(env_file.decode("utf-8", "replace")), {})
+    return compose_file.parse(files, variables, read_file)
 
 
 class _Labels:
     """Services and routers of all containers of a project, by layer and name."""
 
     def __init__(self, project: compose_file.Project, text: str, path: str) -> None:
+        """Collect the labels of all containers. ``text`` and ``path`` are those of the file, to find line numbers."""
         self.text = text
         self.path = path
         self.servers: dict[tuple[Layer, str], list[_Server]] = defaultdict(list)
         self.routers: dict[tuple[Layer, str], list[_Router]] = defaultdict(list)
-        words = " ".join(word for each in project.services for word in (*each.words, *each.values))
-        exposed = _EXPOSED.search(words)
-        self.needs_enabling = exposed is not None and exposed[1].lower() not in _TRUE
-        self.points = {name: point for each in project.services for name, point in _published(each)}
+        self.needs_enabling = _needs_enable_label(project)
+        self.points: dict[str, EntryPoint] = {}
         self.middlewares: dict[str, dict[str, Any]] = {}
         self.middleware_places: dict[tuple[str, str], str] = {}
-        for service in project.services:
-            self._add_middlewares(service)
-            self._add(service)
+        for container in project.services:
+            self.points.update(_published_entry_points(container))
+            self._add_middlewares(container)
+            self._add_container(container)
 
-    def pools(self, layer: Layer, show: Callable[[str], str]) -> Iterator[Pool]:
-        """Yield the services of a layer, as those of a file are read."""
-        for (of, name), servers in self.servers.items():
-            if of is not layer:
-                continue
-            routers, ignored = self._routers_to(layer, name)
-            options = dict(servers[0].options)
-            known = [each for each in servers if each.has_port]
-            balancer = {
-                "servers": [{"url": each.address, "tls": each.tls} for each in known or servers],
-                "sticky": {"cookie": {}} if _is_sticky(options) else {},
-                "strategy": options.get("loadbalancer.strategy", ""),
-            }
-            if any(option.startswith("loadbalancer.proxyprotocol") for option in options):
-                balancer["proxyProtocol"] = {}
-            places = defaultdict(partial(str, servers[0].where), self.middleware_places)
-            places |= {("routers", router): where for router, where in routers.items()}
-            places |= {("servers", each.address): each.where for each in reversed(servers)}
-            section = {
-                "services": {name: {"loadBalancer": balancer}},
-                "middlewares": self.middlewares,
-                "routers": {router: self._router(layer, router, name) for router in routers},
-            }
-            unlabelled = f"{servers[0].where}: only the image sets the port of the service"
-            if len({each.options for each in servers}) > 1:
-                ignored = "Traefik ignores the service, because its labels differ between containers"
-            for pool in traefik.pools(section, layer, self.points, lambda *place: places[place], show):  # noqa: B023 - used at once
-                pairs = zip(pool.servers, known, strict=False)
-                yield replace(
-                    pool,
-                    servers=tuple(replace(each, unused=ignored or of.unused) for each, of in pairs),
-                    open_ended=unlabelled if len(known) < len(servers) else "",
-                )
+    def pools(self, layer: Layer, redact: Callable[[str], str]) -> Iterator[Pool]:
+        """Yield a pool for each Traefik service of a layer."""
+        for (service_layer, name), servers in self.servers.items():
+            if service_layer is layer:
+                yield from self._pools_of_service(layer, name, servers, redact)
+
+    def _pools_of_service(
+        self, layer: Layer, name: str, servers: list[_Server], redact: Callable[[str], str]
+    ) -> Iterator[Pool]:
+        """Yield the pool of one service, by converting its labels to a configuration file's structure and reading that.
+
+        Then add what only labels can cause: servers that Traefik ignores, and servers whose port is unknown.
+        """
+        router_places, why_ignored = self._routers_to(layer, name)
+        if len({server.options for server in servers}) > 1:
+            why_ignored = "Traefik ignores the service, because its labels differ between containers"
+        first_place = servers[0].where
+        servers_with_port = [server for server in servers if server.has_port]
+        open_ended = ""
+        if len(servers_with_port) < len(servers):
+            open_ended = f"{first_place}: only the image sets the port of the service"
+        section = {
+            "services": {
+                name: {"loadBalancer": _load_balancer(servers_with_port or servers, dict(servers[0].options))}
+            },
+            "middlewares": self.middlewares,
+            "routers": {router: self._router(layer, router, name) for router in router_places},
+        }
+        places = dict(self.middleware_places)
+        places |= {("routers", router): where for router, where in router_places.items()}
+        places |= {("servers", server.address): server.where for server in reversed(servers)}
+
+        def locate(group: str, word: str) -> str:
+            return places.get((group, word), first_place)
+
+        for pool in traefik.pools(section, layer, self.points, locate, redact):
+            pool_servers = tuple(
+                replace(pool_server, unused=why_ignored or server.unused)
+                for pool_server, server in zip(pool.servers, servers_with_port, strict=False)
+            )
+            yield replace(pool, servers=pool_servers, open_ended=open_ended)
 
     def _router(self, layer: Layer, name: str, service: str) -> dict[str, object]:
         """Convert a router's labels to the structure of Traefik's configuration file."""
-        options = dict(self.routers[layer, name][0].options)
+        first_definition = self.routers[layer, name][0]
+        options = dict(first_definition.options)
         has_tls = options.get("tls", "").lower() in _TRUE or any(option.startswith("tls.") for option in options)
         tls = {"tls": {"passthrough": options.get("tls.passthrough", "")}} if has_tls else {}
-        lists = {key: _listed(options.get(key.lower(), "")) for key in ("entryPoints", "middlewares")}
+        lists = {key: _split_list(options.get(key.lower(), "")) for key in ("entryPoints", "middlewares")}
         return {"service": service, "rule": options.get("rule", ""), **lists, **tls}
 
     def _routers_to(self, layer: Layer, service: str) -> tuple[dict[str, str], str]:
-        """Return the routers of a service with their lines. If Traefik ignores them all, also return the reason."""
-        used = {}
+        """Return the line of each working router of a service by its name, and an empty text.
+
+        If Traefik ignores all routers of the service, return those instead, with the reason.
+        """
+        working = {}
         ignored = {}
-        why = ""
-        for (of, name), every in self.routers.items():
-            if of is not layer or all(service not in each.services for each in every):
+        why_ignored = ""
+        for (router_layer, name), definitions in self.routers.items():
+            if router_layer is not layer or all(service not in router.services for router in definitions):
                 continue
-            if len({(each.options, each.services) for each in every}) > 1:
-                why = f"Traefik ignores router {name}, because its labels differ between containers"
-            elif len(every[0].services) > 1:
-                why = f"Traefik ignores router {name}, because it names none of {len(every[0].services)} services"
+            first = definitions[0]
+            differs_between_containers = len({(router.options, router.services) for router in definitions}) > 1
+            if differs_between_containers:
+                why_ignored = f"Traefik ignores router {name}, because its labels differ between containers"
+                ignored[name] = first.where
+            elif len(first.services) > 1:
+                why_ignored = f"Traefik ignores router {name}, because it names none of {len(first.services)} services"
+                ignored[name] = first.where
             else:
-                used[name] = every[0].where
-                continue
-            ignored[name] = every[0].where
-        return (used, "") if used else (ignored, why)
+                working[name] = first.where
+        return (working, "") if working else (ignored, why_ignored)
 
     def _add_middlewares(self, service: compose_file.Service) -> None:
         """Record a container's middlewares in the structure of a file. Routers of all containers can use them."""
         for label, value in service.labels:
             if match := _MIDDLEWARE.fullmatch(label.lower()):
-                middleware = self.middlewares.setdefault(match[1], {})
-                if match[2] == "chain.middlewares":
-                    middleware["chain"] = {"middlewares": _listed(value)}
-                elif match[2] in {"headers.contentsecuritypolicy", f"headers.customresponseheaders.{HEADER}"}:
+                name, option = match.groups()
+                middleware = self.middlewares.setdefault(name, {})
+                if option == "chain.middlewares":
+                    middleware["chain"] = {"middlewares": _split_list(value)}
+                elif option in {"headers.contentsecuritypolicy", f"headers.customresponseheaders.{HEADER}"}:
                     middleware["headers"] = {"contentSecurityPolicy": value}
-                    self.middleware_places.setdefault(("middlewares", match[1]), self._place(service.name, label))
+                    self.middleware_places.setdefault(("middlewares", name), self._label_place(service.name, label))
 
-    def _add(self, service: compose_file.Service) -> None:
-        labels = {name.lower(): value for name, value in service.labels}
-        enabled = labels.get("traefik.enable")
-        if not any(name.startswith("traefik.") for name in labels) or (enabled or "true").lower() not in _TRUE:
+    def _add_container(self, container: compose_file.Service) -> None:
+        """Record the services and routers that a container's labels define, unless they disable Traefik."""
+        labels = {name.lower(): value for name, value in container.labels}
+        enable_label = labels.get("traefik.enable")
+        has_traefik_labels = any(name.startswith("traefik.") for name in labels)
+        is_disabled = (enable_label or "true").lower() not in _TRUE
+        if not has_traefik_labels or is_disabled:
             return
-        unused = "it has no label traefik.enable=true" if enabled is None and self.needs_enabling else ""
-        found: dict[tuple[Layer, str], dict[str, dict[str, str]]] = defaultdict(lambda: defaultdict(dict))
-        for label, value in service.labels:
-            if option := _OPTION.fullmatch(label):
-                found[Layer(option[1].lower()), option[2].lower()][option[3]][option[4].lower()] = value
-        is_tcp = (Layer.TCP, "routers") in found or (Layer.TCP, "services") in found
-        is_http = (Layer.HTTP, "routers") in found or (Layer.HTTP, "services") in found or not is_tcp
-        for layer, is_used in ((Layer.HTTP, is_http), (Layer.TCP, is_tcp)):
-            if not is_used:
-                continue
-            own = f"{service.name}-{layer}"
-            services = found[layer, "services"] or {own: {}}
-            for name, options in services.items():
-                where = self._place(service.name, f"services.{name}." if name != own else "traefik.")
-                others = frozenset((key, value) for key, value in options.items() if ".server." not in key)
-                port = options[_PORT] if _PORT in options else min(service.exposed, default="")
-                address = options.get("loadbalancer.server.url") or f"{service.name}:{port}"
-                scheme, flag = (options.get(f"loadbalancer.server.{key}", "").lower() for key in ("scheme", "tls"))
-                tls = scheme == "https" or flag in _TRUE
-                self.servers[layer, name].append(
-                    _Server(address, where, others, unused, not address.endswith(":"), tls)
-                )
-            for name, options in (found[layer, "routers"] or {own: {}}).items():
-                where = self._place(service.name, f"routers.{name}." if name != own else "traefik.")
-                target = options.get("service", "").partition("@")[0]
-                self.routers[layer, name].append(
-                    _Router(where, frozenset(options.items()), (target,) if target else tuple(services))
-                )
+        why_unused = "it has no label traefik.enable=true" if enable_label is None and self.needs_enabling else ""
+        definitions = _definitions(container)
+        # a container that defines nothing still gets an HTTP service and router
+        used_layers = {layer for layer, _ in definitions} or {Layer.HTTP}
+        for layer in (Layer.HTTP, Layer.TCP):
+            if layer in used_layers:
+                self._add_layer(container, layer, definitions, why_unused)
 
-    def _place(self, service: str, word: str) -> str:
+    def _add_layer(
+        self, container: compose_file.Service, layer: Layer, definitions: _Definitions, why_unused: str
+    ) -> None:
+        """Record a container's services and routers of one layer. Where it has none, Traefik makes a default one."""
+        default_name = f"{container.name}-{layer}"
+
+        def place_of(group: str, name: str) -> str:
+            return self._label_place(container.name, "traefik." if name == default_name else f"{group}.{name}.")
+
+        services = definitions.get((layer, "services")) or {default_name: {}}
+        for name, options in services.items():
+            self.servers[layer, name].append(_server(container, options, place_of("services", name), why_unused))
+        routers = definitions.get((layer, "routers")) or {default_name: {}}
+        for name, options in routers.items():
+            named_service, _, _provider = options.get("service", "").partition("@")
+            targets = (named_service,) if named_service else tuple(services)
+            self.routers[layer, name].append(_Router(place_of("routers", name), frozenset(options.items()), targets))
+
+    def _label_place(self, service: str, word: str) -> str:
         """Return the file and line of a service's label; line 1 if another file contains it."""
-        begin = re.search(rf"^\s+[\"']?{re.escape(service)}[\"']?\s*:", self.text, re.MULTILINE)
-        at = self.text.find(word, begin.end() if begin else 0)
-        return f"{self.path}:{self.text.count(chr(10), 0, at) + 1 if at >= 0 else 1}"
+        heading = re.search(rf"^\s+[\"']?{re.escape(service)}[\"']?\s*:", self.text, re.MULTILINE)
+        offset = self.text.find(word, heading.end() if heading else 0)
+        line = self.text.count("\n", 0, offset) + 1 if offset >= 0 else 1
+        return f"{self.path}:{line}"
 
 
-def _listed(value: str) -> list[str]:
+def _needs_enable_label(project: compose_file.Project) -> bool:
+    """Tell whether Traefik runs with ``exposedByDefault=false``, so that a container needs ``traefik.enable``."""
+    arguments: list[str] = []
+    for container in project.services:
+        arguments += (*container.words, *container.values)
+    exposed_by_default = _EXPOSED.search(" ".join(arguments))
+    return exposed_by_default is not None and exposed_by_default[1].lower() not in _TRUE
+
+
+def _definitions(container: compose_file.Service) -> _Definitions:
+    """Group the labels ``traefik.LAYER.GROUP.NAME.OPTION`` of a container. Only the name keeps its case."""
+    definitions: _Definitions = {}
+    for label, value in container.labels:
+        if match := _OPTION.fullmatch(label):
+            layer, group, name, option = match.groups()
+            options_by_name = definitions.setdefault((Layer(layer.lower()), group.lower()), {})
+            options_by_name.setdefault(name, {})[option.lower()] = value
+    return definitions
+
+
+def _server(container: compose_file.Service, options: Mapping[str, str], where: str, why_unused: str) -> _Server:
+    """Describe a container as a server of a service. Without a port label, Traefik takes its lowest exposed port."""
+    port = options[_PORT_OPTION] if _PORT_OPTION in options else min(container.exposed, default="")
+    address = options.get("loadbalancer.server.url") or f"{container.name}:{port}"
+    # these options must be the same in all containers of the service
+    service_options = frozenset((key, value) for key, value in options.items() if ".server." not in key)
+    scheme = options.get("loadbalancer.server.scheme", "").lower()
+    tls = scheme == "https" or options.get("loadbalancer.server.tls", "").lower() in _TRUE
+    return _Server(address, where, service_options, why_unused, has_port=not address.endswith(":"), tls=tls)
+
+
+def _load_balancer(servers: list[_Server], options: Mapping[str, str]) -> dict[str, object]:
+    """Convert the servers and options of a service to the ``loadBalancer`` of Traefik's configuration file."""
+    balancer: dict[str, object] = {
+        "servers": [{"url": server.address, "tls": server.tls} for server in servers],
+        "sticky": {"cookie": {}} if _is_sticky(options) else {},
+        "strategy": options.get("loadbalancer.strategy", ""),
+    }
+    if any(option.startswith("loadbalancer.proxyprotocol") for option in options):
+        balancer["proxyProtocol"] = {}
+    return balancer
+
+
+def _split_list(value: str) -> list[str]:
     return value.replace(",", " ").split()
 
 
-def _published(service: compose_file.Service) -> Iterator[tuple[str, EntryPoint]]:
+def _published_entry_points(service: compose_file.Service) -> Iterator[tuple[str, EntryPoint]]:
     """Yield the entry points of a container of Traefik, with the addresses at which its host publishes them."""
     options = (*service.words, *(f"{name}={value}" for name, value in service.environment))
     for name, point in entry_points(options).items():
-        outside = [
+        published = [
             bind_address(f"[{host or '*'}]:{port}") for inside, host, port in service.ports if inside == point.port
         ]
-        host, port = next(filter(None, outside), ("", None))
+        host, port = next(filter(None, published), ("", None))
         yield name, point if service.host_network else replace(point, host=host, port=port)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -27,47 +27,88 @@ class EntryPoint(Struct, frozen=True):
 
 def entry_points(options: Iterable[str]) -> dict[str, EntryPoint]:
     """Return the entry points that options such as ``--entrypoints.web.address=:80`` define, by lower-case name."""
-    found: dict[str, dict[str, str]] = {}
-    for match in filter(None, (_OPTION.fullmatch(each.lower()) for each in options)):
-        found.setdefault(match[1], {})[match[2].replace("_", ".")] = match[3] or "true"
-    return {
-        name: EntryPoint(
-            *address,
-            tls=any(key.startswith("http.tls") and value != "false" for key, value in settings.items()),
-            is_default=settings.get("asdefault") == "true",
-        )
-        for name, settings in found.items()
-        if (address := bind_address(settings.get("address", "/").removesuffix("/tcp")))
-    }
+    settings_by_name: dict[str, dict[str, str]] = {}
+    for option in options:
+        if match := _OPTION.fullmatch(option.lower()):
+            name, key, value = match.groups()
+            # an environment variable has underscores where an option has dots
+            settings_by_name.setdefault(name, {})[key.replace("_", ".")] = value or "true"
+    points = {}
+    for name, settings in settings_by_name.items():
+        address = bind_address(settings["address"].removesuffix("/tcp")) if "address" in settings else None
+        if address is not None:
+            has_tls = any(key.startswith("http.tls") and value != "false" for key, value in settings.items())
+            points[name] = EntryPoint(*address, tls=has_tls, is_default=settings.get("asdefault") == "true")
+    return points
+
+
+class _Matcher(NamedTuple):
+    """A term of a router's rule, such as ``Host("example.com")``."""
+
+    name: str
+    arguments: list[str]
+
+    @property
+    def is_understood(self) -> bool:
+        """Tell whether the term tests only the host, the path, or a header that every WebSocket handshake has."""
+        tests_handshake = bool(self.arguments) and self.arguments[0].lower() in {"upgrade", "connection"}
+        return self.name in {"Host", "Path", "PathPrefix"} or tests_handshake
 
 
 def entrance(
-    router: Mapping[str, Any], layer: Layer, known: Mapping[str, EntryPoint], where: str, show: Callable[[str], str]
+    router: Mapping[str, Any], layer: Layer, points: Mapping[str, EntryPoint], where: str, redact: Callable[[str], str]
 ) -> tuple[tuple[ProxyListener, ...], str | None]:
-    """Return the listeners of a router, and a path that its rule accepts; ``None`` if none is certain."""
-    rule = router.get("rule")
-    matchers = [(name, _QUOTED.findall(inside)) for name, inside in _MATCHER.findall(rule if type(rule) is str else "")]
-    names = host_names((each for name, values in matchers if name in {"Host", "HostSNI"} for each in values), show)
-    paths = [each for name, values in matchers if name in {"Path", "PathPrefix"} for each in values]
-    is_certain = bool(matchers) and all(
-        name in {"Host", "Path", "PathPrefix"} or "".join(values[:1]).lower() in {"upgrade", "connection"}
-        for name, values in matchers
-    )
-    listed = router.get("entryPoints")
-    chosen = [each.lower() for each in listed if isinstance(each, str)] if isinstance(listed, list) else []
-    chosen = chosen or [name for name, each in known.items() if each.is_default] or list(known) or [""]
-    tls = router.get("tls")
-    ends_tls = tls is not None and not (isinstance(tls, dict) and str(tls.get("passthrough")).lower() == "true")
-    listeners = (
-        ProxyListener(
-            where,
-            point.host,
-            point.port,
-            tls=ends_tls or (point.tls if layer is Layer.HTTP else False),
-            names=names,
-            takes_other_names=not names or any(name == "HostRegexp" for name, _ in matchers),
-        )
-        for point in (known.get(name, EntryPoint()) for name in chosen)
-    )
-    path = plain_path(paths[0] if paths else "/", show) if is_certain and layer is Layer.HTTP else None
+    """Return the listeners of a router, and a URL path that its rule accepts.
+
+    The path is ``None`` for TCP, and if none is certain. ``points`` are all known entry points, by name.
+    """
+    matchers = _matchers(router.get("rule"))
+    names = host_names(_arguments_of(matchers, {"Host", "HostSNI"}), redact)
+    takes_other_names = not names or any(matcher.name == "HostRegexp" for matcher in matchers)
+    router_ends_tls = _ends_tls(router)
+    listeners = []
+    for point in _entry_points_of(router, points):
+        # the TLS setting of an entry point applies only to HTTP routers
+        point_ends_tls = point.tls if layer is Layer.HTTP else False
+        tls = router_ends_tls or point_ends_tls
+        listeners.append(ProxyListener(where, point.host, point.port, tls, names, takes_other_names))
+    path = None
+    if layer is Layer.HTTP and matchers and all(matcher.is_understood for matcher in matchers):
+        paths = _arguments_of(matchers, {"Path", "PathPrefix"}) or ["/"]
+        path = plain_path(paths[0], redact)
     return tuple(dict.fromkeys(listeners)), path
+
+
+def _matchers(rule: object) -> list[_Matcher]:
+    """Return the terms of a rule, without the operators between them."""
+    text = rule if type(rule) is str else ""
+    return [_Matcher(name, _QUOTED.findall(inside)) for name, inside in _MATCHER.findall(text)]
+
+
+def _arguments_of(matchers: Iterable[_Matcher], names: set[str]) -> list[str]:
+    """Return the arguments of all terms with one of these names."""
+    arguments: list[str] = []
+    for matcher in matchers:
+        if matcher.name in names:
+            arguments += matcher.arguments
+    return arguments
+
+
+def _ends_tls(router: Mapping[str, Any]) -> bool:
+    """Tell whether a router terminates TLS itself: it has TLS settings, and does not pass TLS through."""
+    tls = router.get("tls")
+    is_passthrough = isinstance(tls, dict) and str(tls.get("passthrough")).lower() == "true"
+    return tls is not None and not is_passthrough
+
+
+def _entry_points_of(router: Mapping[str, Any], points: Mapping[str, EntryPoint]) -> list[EntryPoint]:
+    """Return the entry points that a router lists, or else the default ones, or else all.
+
+    An entry point that is not known has no address. If none is known, return one such.
+    """
+    listed = router.get("entryPoints")
+    names = [name.lower() for name in listed if isinstance(name, str)] if isinstance(listed, list) else []
+    if names:
+        return [points.get(name, EntryPoint()) for name in names]
+    default_points = [point for point in points.values() if point.is_default]
+    return default_points or list(points.values()) or [EntryPoint()]

@@ -16,20 +16,20 @@ _MAX_MIDDLEWARES: Final = 100
 
 def options(value: object) -> Mapping[str, Any]:
     """Return a group of options by lower-case name, as Traefik compares them; empty for anything else."""
-    return {str(key).lower(): each for key, each in value.items()} if isinstance(value, dict) else {}
+    return {str(key).lower(): option for key, option in value.items()} if isinstance(value, dict) else {}
 
 
 def wrappers(balancer: Mapping[str, Any], section: Mapping[str, Any], layer: Layer) -> Iterator[tuple[Wrapper, str]]:
     """Yield the protocols that a service adds toward its servers, each with the word in the file that sets it."""
-    own = options(balancer)
-    servers = [options(each) for each in own["servers"]]
+    settings = options(balancer)
+    servers = [options(server) for server in settings["servers"]]
     transports = options(options(section).get("serverstransports"))
-    transport = options(transports.get(_name(own.get("serverstransport"))))
-    if layer is Layer.TCP and ("proxyprotocol" in own or "proxyprotocol" in transport):
+    transport = options(transports.get(_name(settings.get("serverstransport"))))
+    if layer is Layer.TCP and ("proxyprotocol" in settings or "proxyprotocol" in transport):
         yield Wrapper.PROXY, "proxyProtocol"
-    for each in servers:
-        address = each.get("url") or each.get("address")
-        if isinstance(address, str) and (address.startswith("https://") or each.get("tls") in (True, "true")):
+    for server in servers:
+        address = server.get("url") or server.get("address")
+        if isinstance(address, str) and (address.startswith("https://") or server.get("tls") in (True, "true")):
             yield Wrapper.TLS, address
             return
 
@@ -37,31 +37,35 @@ def wrappers(balancer: Mapping[str, Any], section: Mapping[str, Any], layer: Lay
 def policies(
     router: Mapping[str, Any],
     section: Mapping[str, Any],
-    place: Callable[[str], str],
+    locate: Callable[[str], str],
     where: str,
-    show: Callable[[str], str],
+    redact: Callable[[str], str],
 ) -> Policies:
-    """Return the policy of a router. The first middleware that sets one is the last to see the response."""
-    defined = options(section.get("middlewares"))
-    waiting = _names(router)
+    """Return the content security policy that the middlewares of a router set, following their chains.
+
+    The first middleware that sets one wins, because it is the last to see the response. The policy is unknown if a
+    middleware before that is not in this file. ``locate`` returns the line of a middleware.
+    """
+    middlewares = options(section.get("middlewares"))
+    remaining_names = _middleware_names(router)
     for _ in range(_MAX_MIDDLEWARES):
-        if not waiting:
+        if not remaining_names:
             return Seen((), where)
-        name = waiting.pop(0)
-        if name not in defined:
+        name = remaining_names.pop(0)
+        if name not in middlewares:
             return content_policy.unknown(where, "a middleware in another file")
-        middleware = options(defined[name])
+        middleware = options(middlewares[name])
         headers = options(middleware.get("headers"))
         value = headers.get("contentsecuritypolicy") or options(headers.get("customresponseheaders")).get(HEADER)
         if isinstance(value, str):
-            return content_policy.parse(value, place(name), show)
-        waiting[:0] = _names(middleware.get("chain"))
+            return content_policy.parse(value, locate(name), redact)
+        remaining_names = [*_middleware_names(middleware.get("chain")), *remaining_names]
     return content_policy.unknown(where, "too many middlewares")
 
 
-def _names(owner: object) -> list[str]:
+def _middleware_names(owner: object) -> list[str]:
     listed = options(owner).get("middlewares")
-    return [_name(each) for each in listed] if isinstance(listed, list) else []
+    return [_name(reference) for reference in listed] if isinstance(listed, list) else []
 
 
 def _name(reference: object) -> str:
