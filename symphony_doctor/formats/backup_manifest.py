@@ -123,7 +123,7 @@ class SavedStream(Struct, frozen=True):
     @property
     def files(self) -> tuple[SavedFile, ...]:
         """Return its files."""
-        return tuple(each for each in (self.meta, self.archive) if each is not None)
+        return tuple(file for file in (self.meta, self.archive) if file is not None)
 
 
 class SavedAccount(Struct, frozen=True):
@@ -203,9 +203,11 @@ class Manifest(Struct, frozen=True, kw_only=True):
         """Yield every file but the manifest and its checksum."""
         if self.identity is not None:
             yield self.identity.file
-        yield from (each.redacted for node in self.nodes for each in node.files if each.redacted is not None)
-        yield from (each.jwt for each in self.accounts if each.jwt is not None)
-        yield from (each for stream in self.streams for each in stream.files)
+        for node in self.nodes:
+            yield from (file.redacted for file in node.files if file.redacted is not None)
+        yield from (account.jwt for account in self.accounts if account.jwt is not None)
+        for stream in self.streams:
+            yield from stream.files
 
 
 class _Head(Struct):
@@ -237,8 +239,12 @@ def write_manifest(manifest: Manifest) -> bytes:
 
 
 def read_manifest(content: bytes, checksum: bytes | None, file: str) -> Manifest:
-    """Decode and check a manifest. ``checksum`` is ``None`` if its file is missing. Raises ``BadBackupError``."""
+    """Decode a manifest, and verify its checksum and its content. Raises ``BadBackupError``.
+
+    ``checksum`` is the content of the checksum file, or ``None`` if that file is missing.
+    """
     try:
+        # read the format first, so that a manifest of a newer format is not reported as damaged
         head = msgspec.json.decode(content, type=_Head)
         if head.kind != KIND or head.format < 1:
             raise BadBackupError(f"{file} is not the manifest of a backup of symphony-doctor")
@@ -250,31 +256,63 @@ def read_manifest(content: bytes, checksum: bytes | None, file: str) -> Manifest
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise BadBackupError(f"{file} is damaged or is not the manifest of a backup: {error}") from None
     if checksum != checksum_of(content):
-        raise BadBackupError(f"{file} is damaged: {CHECKSUM} {'is missing' if checksum is None else 'does not match'}")
-    if problem := next(_problems(manifest), ""):
-        raise BadBackupError(f"{file} is not valid: {problem}")
+        fault = "is missing" if checksum is None else "does not match"
+        raise BadBackupError(f"{file} is damaged: {CHECKSUM} {fault}")
+    if first_problem := next(_problems(manifest), ""):
+        raise BadBackupError(f"{file} is not valid: {first_problem}")
     return manifest
 
 
 def _problems(manifest: Manifest) -> Iterator[str]:
-    paths = [each.path for each in manifest.files()]
-    members = [each.member for node in manifest.nodes for each in node.files]
-    yield from (f"path {each!r} is not a plain relative path" for each in (*paths, *members) if not is_safe_path(each))
-    accounts = {each.id for each in manifest.accounts}
-    for what, distinct, listed in (
-        ("a file", {*paths}, paths),
-        ("an account", accounts, manifest.accounts),
-        ("a stream", {each.key for each in manifest.streams}, manifest.streams),
-    ):
-        if len(distinct) < len(listed):
-            yield f"it lists {what} twice"
-    names = [*accounts, *(each.name for each in manifest.streams)]
-    names += [each.name for stream in manifest.streams for each in stream.consumers]
-    yield from (f"{each!r} is not a valid name" for each in names if not each or _NOT_IN_NAMES.search(each))
+    """Yield each reason why a decoded manifest cannot be trusted."""
+    yield from _unsafe_paths(manifest)
+    yield from _duplicates(manifest)
+    yield from _invalid_names(manifest)
+    yield from _inconsistent_streams(manifest)
+
+
+def _unsafe_paths(manifest: Manifest) -> Iterator[str]:
+    """Yield a message for each path that could lead out of the backup, or out of the archive of the identity."""
+    paths = [file.path for file in manifest.files()]
+    for node in manifest.nodes:
+        paths += [file.member for file in node.files]
+    for path in paths:
+        if not is_safe_path(path):
+            yield f"path {path!r} is not a plain relative path"
+
+
+def _duplicates(manifest: Manifest) -> Iterator[str]:
+    """Yield a message if the manifest lists a file, an account or a stream twice."""
+    keys_by_kind: dict[str, list[object]] = {
+        "a file": [file.path for file in manifest.files()],
+        "an account": [account.id for account in manifest.accounts],
+        "a stream": [stream.key for stream in manifest.streams],
+    }
+    for kind, keys in keys_by_kind.items():
+        if len(set(keys)) < len(keys):
+            yield f"it lists {kind} twice"
+
+
+def _invalid_names(manifest: Manifest) -> Iterator[str]:
+    """Yield a message for each name of an account, a stream or a consumer that a server would refuse."""
+    account_ids = {account.id for account in manifest.accounts}
+    names = [*account_ids, *(stream.name for stream in manifest.streams)]
     for stream in manifest.streams:
-        if stream.account not in accounts:
+        names += [consumer.name for consumer in stream.consumers]
+    for name in names:
+        if not name or _NOT_IN_NAMES.search(name):
+            yield f"{name!r} is not a valid name"
+
+
+def _inconsistent_streams(manifest: Manifest) -> Iterator[str]:
+    """Yield a message for each stream that lacks its account, its own configuration or its files."""
+    account_ids = {account.id for account in manifest.accounts}
+    for stream in manifest.streams:
+        if stream.account not in account_ids:
             yield f"it does not list the account of stream {stream.name!r}"
         if stream.config.get("name") != stream.name:
             yield f"stream {stream.name!r} has the configuration of another stream"
-        if len(stream.files) != (0 if stream.method == "definition" else 2):
+        # a saved stream has backup.json and an archive; a mirror in memory is saved without files
+        expected_files = 0 if stream.method == "definition" else 2
+        if len(stream.files) != expected_files:
             yield f"it does not list the files of stream {stream.name!r}"

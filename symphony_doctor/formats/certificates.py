@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 T = TypeVar("T")
-_LONGEST = 300
+_MAX_NAME_CHARACTERS = 300
 """Maximum characters kept of a name, because certificates are untrusted input."""
 
 _MAX_NAMES = 200
@@ -44,15 +44,24 @@ _PUBLIC_POLICIES = "2.23.140.1."
 """Policies of the CA/Browser Forum. Its rules forbid a root CA to sign the certificate of a server."""
 
 
+class _SignerWithIssuer(NamedTuple):
+    """A certificate as a possible link of a chain, and the CA that has signed it."""
+
+    signer: Signer
+    issuer: Signer
+
+
 def parse_der(der: bytes, where: str, others: Iterable[bytes] | None = None) -> Certificate:
     """Parse a certificate. ``others`` is the rest of its chain, ``None`` if unknown. Raises ``FormatError``."""
     from cryptography import x509  # noqa: PLC0415 - imported only where there is a certificate
 
     try:
-        found = x509.load_der_x509_certificate(der)
-        content = _content(found, hashlib.sha256(der).hexdigest())
-        return content if others is None else replace(content, chain=_chain(found, islice(others, _MAX_SIGNERS)))
-    except _errors() as error:
+        certificate = x509.load_der_x509_certificate(der)
+        content = _content(certificate, hashlib.sha256(der).hexdigest())
+        if others is None:
+            return content
+        return replace(content, chain=_chain(certificate, islice(others, _MAX_SIGNERS)))
+    except _parse_errors() as error:
         raise FormatError(Position(where, 1, 1), "a certificate", f"something else ({type(error).__name__})") from None
 
 
@@ -67,11 +76,12 @@ def parse_pem(data: bytes, where: str) -> Certificate:
         raise FormatError(Position(where, 1, 1), "a PEM block CERTIFICATE", "none")
     line = data.count(b"\n", 0, start) + 1
     try:
-        found = x509.load_pem_x509_certificate(data[start : end + len(_END)])
-        der = found.public_bytes(Encoding.DER)
+        certificate = x509.load_pem_x509_certificate(data[start : end + len(_END)])
+        der = certificate.public_bytes(Encoding.DER)
     except (ValueError, x509.InvalidVersion):
         raise FormatError(Position(where, line, 1), "a certificate in PEM", "a damaged block") from None
-    return parse_der(der, where, _blocks(data[end:]))
+    rest_of_chain = _der_blocks(data[end:])
+    return parse_der(der, where, rest_of_chain)
 
 
 def parse_signers(data: bytes, where: str) -> tuple[Signer, ...]:
@@ -80,14 +90,14 @@ def parse_signers(data: bytes, where: str) -> tuple[Signer, ...]:
 
     try:
         return tuple(map(_signer, x509.load_pem_x509_certificates(data)))
-    except _errors() as error:
+    except _parse_errors() as error:
         raise FormatError(Position(where, 1, 1), "certificates", f"something else ({type(error).__name__})") from None
 
 
 def find_signer(data: bytes, wanted: Signer) -> Signer | None:
     """Return a CA certificate from a PEM file. Only those that contain its key id are parsed: a system has hundreds."""
     key = bytes.fromhex(wanted.key_id)
-    candidates = _readable(der for der in _blocks(data) if key in der)
+    candidates = _signers_with_issuers(der for der in _der_blocks(data) if key in der)
     return max((signer for signer, _ in candidates if signer.matches(wanted)), key=_expiry, default=None)
 
 
@@ -100,7 +110,8 @@ def _expiry(signer: Signer) -> float:
     return signer.not_after or 0.0
 
 
-def _errors() -> tuple[type[Exception], ...]:
+def _parse_errors() -> tuple[type[Exception], ...]:
+    """Return the exceptions that ``cryptography`` raises for a certificate that it cannot read."""
     from cryptography import x509  # noqa: PLC0415
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
 
@@ -110,79 +121,107 @@ def _errors() -> tuple[type[Exception], ...]:
     )  # fmt: skip
 
 
-def _blocks(data: bytes) -> Iterator[bytes]:
+def _der_blocks(data: bytes) -> Iterator[bytes]:
     for block in _BLOCK.finditer(data):
         with suppress(ValueError):
             yield base64.b64decode(block[1])
 
 
-def _readable(certificates: Iterable[bytes]) -> Iterator[tuple[Signer, Signer]]:
+def _signers_with_issuers(certificates: Iterable[bytes]) -> Iterator[_SignerWithIssuer]:
     """Yield each readable certificate with its issuer."""
     from cryptography import x509  # noqa: PLC0415
 
     for der in certificates:
-        with suppress(*_errors()):
-            found = x509.load_der_x509_certificate(der)
-            yield _signer(found), _issuer(found)
+        with suppress(*_parse_errors()):
+            certificate = x509.load_der_x509_certificate(der)
+            yield _SignerWithIssuer(_signer(certificate), _issuer(certificate))
 
 
-def _chain(found: x509.Certificate, others: Iterable[bytes]) -> Chain:
-    """Follow the issuers through the other certificates, in any order. Those of other CAs do not count."""
+def _chain(certificate: x509.Certificate, others: Iterable[bytes]) -> Chain:
+    """Describe the chain of a certificate: its signers, whether a public CA issued it, and where its issuer is."""
     from cryptography import x509  # noqa: PLC0415
 
-    # if a CA has an old and a renewed certificate, the last one wins
-    left = sorted(_readable(others), key=lambda pair: _expiry(pair[0]))
-    signers = [_signer(found) if _is_root(found) else _issuer(found)]
-    for at, wanted in enumerate(signers):  # the list grows while it is read
-        for pair in [pair for pair in left if pair[0].matches(wanted)]:
-            left.remove(pair)
-            signers[at], issuer = pair
-            if not any(map(issuer.matches, signers)):
-                signers.append(issuer)
-    policies = _extension(found, x509.CertificatePolicies) or ()
-    is_public = any(each.policy_identifier.dotted_string.startswith(_PUBLIC_POLICIES) for each in policies)
-    method = x509.oid.AuthorityInformationAccessOID.CA_ISSUERS
-    access = _extension(found, x509.AuthorityInformationAccess) or ()
-    urls = [str(each.access_location.value) for each in access if each.access_method == method]
-    return Chain(tuple(signers), is_public, next((url[:_LONGEST] for url in urls if url.startswith("http")), ""))
+    signers = _follow_issuers(certificate, others)
+    policies = _extension(certificate, x509.CertificatePolicies) or ()
+    is_public = any(policy.policy_identifier.dotted_string.startswith(_PUBLIC_POLICIES) for policy in policies)
+    return Chain(signers, is_public, _issuer_url(certificate))
 
 
-def _signer(found: x509.Certificate) -> Signer:
-    return Signer(_name(found.subject), _key_id(found), found.not_valid_after_utc.timestamp(), _is_root(found))
+def _follow_issuers(certificate: x509.Certificate, others: Iterable[bytes]) -> tuple[Signer, ...]:
+    """Return the CAs above a certificate, beginning with its issuer. A root certificate is its own signer.
+
+    ``others`` are further certificates in DER, in any order. Those of unrelated CAs are ignored. A signer whose
+    certificate is not among them is known only by its name and its key id.
+    """
+    # if a CA has an old and a renewed certificate, the one that expires last wins
+    unused = sorted(_signers_with_issuers(others), key=lambda candidate: _expiry(candidate.signer))
+    signers = [_signer(certificate) if _is_root(certificate) else _issuer(certificate)]
+    for index, wanted in enumerate(signers):  # the list grows while it is read
+        matching = [candidate for candidate in unused if candidate.signer.matches(wanted)]
+        for candidate in matching:
+            unused.remove(candidate)
+            signers[index] = candidate.signer
+            is_issuer_listed = any(map(candidate.issuer.matches, signers))
+            if not is_issuer_listed:
+                signers.append(candidate.issuer)
+    return tuple(signers)
 
 
-def _issuer(found: x509.Certificate) -> Signer:
-    return Signer(_name(found.issuer), _signing_key_id(found))
+def _issuer_url(certificate: x509.Certificate) -> str:
+    """Return the first HTTP address at which the issuer's certificate is published; empty if there is none."""
+    from cryptography import x509  # noqa: PLC0415
+
+    ca_issuers = x509.oid.AuthorityInformationAccessOID.CA_ISSUERS
+    entries = _extension(certificate, x509.AuthorityInformationAccess) or ()
+    urls = [str(entry.access_location.value) for entry in entries if entry.access_method == ca_issuers]
+    return next((url[:_MAX_NAME_CHARACTERS] for url in urls if url.startswith("http")), "")
 
 
-def _is_root(found: x509.Certificate) -> bool:
-    return found.subject == found.issuer and _signing_key_id(found) in {"", _key_id(found)}
+def _signer(certificate: x509.Certificate) -> Signer:
+    return Signer(
+        _name(certificate.subject),
+        _key_id(certificate),
+        certificate.not_valid_after_utc.timestamp(),
+        _is_root(certificate),
+    )
+
+
+def _issuer(certificate: x509.Certificate) -> Signer:
+    return Signer(_name(certificate.issuer), _signing_key_id(certificate))
+
+
+def _is_root(certificate: x509.Certificate) -> bool:
+    return certificate.subject == certificate.issuer and _signing_key_id(certificate) in {"", _key_id(certificate)}
 
 
 def _name(name: x509.Name) -> str:
-    return name.rfc4514_string()[:_LONGEST]
+    return name.rfc4514_string()[:_MAX_NAME_CHARACTERS]
 
 
-def _extension(found: x509.Certificate, kind: type[T]) -> T | None:
-    return next((each.value for each in found.extensions if isinstance(each.value, kind)), None)
+def _extension(certificate: x509.Certificate, kind: type[T]) -> T | None:
+    return next((extension.value for extension in certificate.extensions if isinstance(extension.value, kind)), None)
 
 
-def _key_id(found: x509.Certificate) -> str:
+def _key_id(certificate: x509.Certificate) -> str:
     from cryptography import x509  # noqa: PLC0415
 
-    own = _extension(found, x509.SubjectKeyIdentifier)
-    return (own or x509.SubjectKeyIdentifier.from_public_key(found.public_key())).digest.hex()
+    stated_id = _extension(certificate, x509.SubjectKeyIdentifier)
+    return (stated_id or x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())).digest.hex()
 
 
-def _signing_key_id(found: x509.Certificate) -> str:
+def _signing_key_id(certificate: x509.Certificate) -> str:
     from cryptography import x509  # noqa: PLC0415
 
-    authority = _extension(found, x509.AuthorityKeyIdentifier)
+    authority = _extension(certificate, x509.AuthorityKeyIdentifier)
     return authority.key_identifier.hex() if authority and authority.key_identifier else ""
 
 
 def pair_flaw(certificate: bytes, key: bytes) -> str | None:
-    """Return why a server cannot use a certificate with a private key, both in PEM; ``None`` where it can."""
+    """Return why a server cannot use a certificate with a private key, both in PEM.
+
+    Return ``None`` if they belong together, or if their algorithm is not supported here. ``key`` can also be
+    ``DERIVED`` followed by the public key, if another host has derived that from the private key.
+    """
     from cryptography import x509  # noqa: PLC0415
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
@@ -191,21 +230,23 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     end = certificate.find(_END)
     if start < 0 or end < start:
         return "cert_file contains no certificate"
-    block = _KEY.search(key)
-    if block is None and not key.startswith(DERIVED + _PUBLIC_KEY):
+    private_block = _KEY.search(key)
+    if private_block is None and not key.startswith(DERIVED + _PUBLIC_KEY):
         return "key_file contains no private key"
     try:
-        of_certificate = x509.load_pem_x509_certificate(certificate[start : end + len(_END)]).public_key()
+        certificate_public_key = x509.load_pem_x509_certificate(certificate[start : end + len(_END)]).public_key()
     except (ValueError, x509.InvalidVersion):
         return "cert_file contains a damaged certificate"
     except UnsupportedAlgorithm:
         return None
     try:
-        if block is None:
-            of_key = serialization.load_pem_public_key(key.removeprefix(DERIVED))
+        if private_block is None:
+            derived_public_key = serialization.load_pem_public_key(key.removeprefix(DERIVED))
         else:
-            private_key = serialization.load_pem_private_key(block[0], None, unsafe_skip_rsa_key_validation=True)
-            of_key = private_key.public_key()
+            private_key = serialization.load_pem_private_key(
+                private_block[0], None, unsafe_skip_rsa_key_validation=True
+            )
+            derived_public_key = private_key.public_key()
     except TypeError:
         return "key_file is encrypted; the server cannot ask for its password"
     except ValueError:
@@ -213,39 +254,42 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     except UnsupportedAlgorithm:
         return None
     form = serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    same = of_certificate.public_bytes(*form) == of_key.public_bytes(*form)
-    return None if same else MISMATCH
+    is_same_key = certificate_public_key.public_bytes(*form) == derived_public_key.public_bytes(*form)
+    return None if is_same_key else MISMATCH
 
 
-def _content(found: x509.Certificate, digest: str) -> Certificate:
+def _content(certificate: x509.Certificate, digest: str) -> Certificate:
+    """Convert a certificate to the model's ``Certificate``, without its chain."""
     return Certificate(
-        subject=found.subject.rfc4514_string()[:_LONGEST],
-        issuer=found.issuer.rfc4514_string()[:_LONGEST],
-        names=_names(found),
-        not_before=found.not_valid_before_utc.timestamp(),
-        not_after=found.not_valid_after_utc.timestamp(),
+        subject=certificate.subject.rfc4514_string()[:_MAX_NAME_CHARACTERS],
+        issuer=certificate.issuer.rfc4514_string()[:_MAX_NAME_CHARACTERS],
+        names=_names(certificate),
+        not_before=certificate.not_valid_before_utc.timestamp(),
+        not_after=certificate.not_valid_after_utc.timestamp(),
         digest=digest,
-        refused_roles=_refused_roles(found),
+        refused_roles=_refused_roles(certificate),
     )
 
 
-def _refused_roles(found: x509.Certificate) -> tuple[str, ...]:
+def _refused_roles(certificate: x509.Certificate) -> tuple[str, ...]:
+    """Return the roles (``server``, ``client``) that the extended key usage excludes; none without that extension."""
     from cryptography import x509  # noqa: PLC0415
     from cryptography.x509.oid import ExtendedKeyUsageOID as Usage  # noqa: PLC0415
 
-    if (usages := _extension(found, x509.ExtendedKeyUsage)) is None:
+    if (usages := _extension(certificate, x509.ExtendedKeyUsage)) is None:
         return ()
     roles = {"server": Usage.SERVER_AUTH, "client": Usage.CLIENT_AUTH}
     return tuple(role for role, usage in roles.items() if not {usage, Usage.ANY_EXTENDED_KEY_USAGE} & {*usages})
 
 
-def _names(found: x509.Certificate) -> tuple[str, ...]:
+def _names(certificate: x509.Certificate) -> tuple[str, ...]:
+    """Return the DNS names and IP addresses for which a certificate is valid, limited in number and length."""
     from cryptography import x509  # noqa: PLC0415
 
-    if (names := _extension(found, x509.SubjectAlternativeName)) is None:
+    if (names := _extension(certificate, x509.SubjectAlternativeName)) is None:
         return ()
-    every = [
+    hosts = [
         *names.get_values_for_type(x509.DNSName),
         *(str(address) for address in names.get_values_for_type(x509.IPAddress)),
     ]
-    return tuple(name[:_LONGEST] for name in every[:_MAX_NAMES])
+    return tuple(name[:_MAX_NAME_CHARACTERS] for name in hosts[:_MAX_NAMES])

@@ -20,14 +20,17 @@ _MARKS: Final = (
 
 
 def wide_encoding(data: bytes) -> str | None:
-    """Return the name of the encoding if a text is in UTF-16 or UTF-32. Without a mark it must begin with ASCII."""
+    """Return the name of the encoding if a text is in UTF-16 or UTF-32, else ``None``.
+
+    Without a byte order mark, only UTF-16 that begins with ASCII characters is recognised: every second byte is zero.
+    """
     for mark, name in _MARKS:
         if data.startswith(mark):
             return name
     even = data[0:HEAD:2]
     odd = data[1:HEAD:2]
     for letters, zeros, name in ((even, odd, "UTF-16LE"), (odd, even, "UTF-16BE")):
-        if zeros == bytes(HEAD // 2) and all(ord("\t") <= each <= ord("~") for each in letters):
+        if zeros == bytes(HEAD // 2) and all(ord("\t") <= letter <= ord("~") for letter in letters):
             return name
     return None
 
@@ -35,12 +38,14 @@ def wide_encoding(data: bytes) -> str | None:
 def as_utf8(data: bytes) -> bytes:
     """Return a text in UTF-8 without a byte order mark; other bytes stay as they are."""
     encoding = wide_encoding(data)
-    return (data if encoding is None else data.decode(encoding, "replace").encode()).removeprefix(codecs.BOM_UTF8)
+    utf8 = data if encoding is None else data.decode(encoding, "replace").encode()
+    return utf8.removeprefix(codecs.BOM_UTF8)
 
 
 def refuse_wide(data: bytes, file: str) -> None:
     """Raise ``FormatError`` for UTF-16 and UTF-32, in a file that a server must read too."""
     if (encoding := wide_encoding(data)) is not None:
         is_marked = data.startswith(tuple(mark for mark, _ in _MARKS))
-        found = f"{'a byte order mark of' if is_marked else 'text in'} {encoding[:-2]}"
+        without_byte_order = encoding[:-2]
+        found = f"a byte order mark of {without_byte_order}" if is_marked else f"text in {without_byte_order}"
         raise FormatError(Position(file, 1, 1), "text in UTF-8", found)

@@ -14,15 +14,19 @@ _LAST_PORT = 65535
 
 def parse_endpoint(text: str, default_scheme: str = "https") -> Endpoint | None:
     """Parse ``[SCHEME://]HOST[:PORT][/PATH]``. Return ``None`` for anything else, such as a user or a query."""
-    found = _URL.fullmatch(text.strip())
-    scheme = SCHEMES.get((found["scheme"] or default_scheme).lower()) if found else None
-    if found is None or scheme is None:
+    url = _URL.fullmatch(text.strip())
+    if url is None:
         return None
-    protocol, tls, usual = scheme
-    port = int(found["port"] or usual)
-    path = found["path"] or ""
+    scheme = SCHEMES.get((url["scheme"] or default_scheme).lower())
+    if scheme is None:
+        return None
+    protocol, tls, default_port = scheme
+    port = int(url["port"] or default_port)
+    path = url["path"] or ""
     if protocol is not Protocol.WEBSOCKET:
         path = path.rstrip("/")
-    if not 0 < port <= _LAST_PORT or (protocol is Protocol.NATS and path):
+    is_port_valid = 0 < port <= _LAST_PORT
+    is_nats_with_path = protocol is Protocol.NATS and bool(path)
+    if not is_port_valid or is_nats_with_path:
         return None
-    return Endpoint(protocol, found["host"].strip("[]").lower(), port, tls, path)
+    return Endpoint(protocol, url["host"].strip("[]").lower(), port, tls, path)

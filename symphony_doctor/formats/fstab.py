@@ -10,7 +10,7 @@ from msgspec import Struct
 from symphony_doctor.formats.patterns import lazy_pattern
 
 _NOT_IN_UNIT: Final = lazy_pattern(rb"^\.|[^\w:./]")
-_ESCAPED: Final = lazy_pattern(r"\\([0-7]{3})")
+_OCTAL_ESCAPE: Final = lazy_pattern(r"\\([0-7]{3})")
 
 
 class MountEntry(Struct, frozen=True):
@@ -34,7 +34,7 @@ def mount_unit(directory: str) -> str:
 def mount_entries(text: str) -> Iterator[MountEntry]:
     """Yield the entries of a table in their order, without swap space."""
     for line in text.splitlines():
-        fields = [_ESCAPED.sub(lambda match: chr(int(match[1], 8)), each) for each in line.split()]
+        fields = [_OCTAL_ESCAPE.sub(lambda match: chr(int(match[1], 8)), field) for field in line.split()]
         match fields:
             case [source, directory, kind, *rest] if directory.startswith("/") and not source.startswith("#"):
                 yield MountEntry(source, directory, kind, tuple(rest[0].split(",")) if rest else ())

@@ -7,7 +7,10 @@ _MAX_DIGITS = 20
 
 
 def host_port(text: str, default: int | None = None) -> tuple[str, int | None] | None:
-    """Split ``host:port``, ``[v6]:port`` or ``host`` into a lower-case host and a port; ``None`` for anything else."""
+    """Split ``host:port``, ``[v6]:port`` or ``host`` into a lower-case host and a port.
+
+    An address without a port gets ``default``. Return ``None`` for anything else, such as a path or a variable.
+    """
     if text.startswith("["):
         host, closing, rest = text[1:].partition("]")
         if not closing or (rest and not rest.startswith(":")):
@@ -19,11 +22,13 @@ def host_port(text: str, default: int | None = None) -> tuple[str, int | None] |
     else:
         host, _, port = text.partition(":")
     host = host.rstrip(".").lower()
-    if not host or any(sign.isspace() or sign in "/$%" for sign in host):
+    has_invalid_character = any(character.isspace() or character in "/$%" for character in host)
+    if not host or has_invalid_character:
         return None
     if not port:
         return host, default
     # Python refuses to read a number with thousands of digits
-    if not (port.isascii() and port.isdigit()) or len(port) > _MAX_DIGITS or not 0 < int(port) <= HIGHEST_PORT:
+    is_number = port.isascii() and port.isdigit() and len(port) <= _MAX_DIGITS
+    if not is_number or not 0 < int(port) <= HIGHEST_PORT:
         return None
     return host, int(port)

@@ -11,6 +11,7 @@ import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from datetime import date
+from itertools import chain
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeAlias, Union, get_args, get_origin, get_type_hints
 
@@ -106,7 +107,7 @@ class InventoryError(Exception):
     """All errors of an invalid inventory, one on each line."""
 
     def __init__(self, file: str, *faults: str) -> None:
-        super().__init__("\n".join(f"{file}: {each}" for each in faults))
+        super().__init__("\n".join(f"{file}: {fault}" for fault in faults))
 
 
 class InventoryFile(Struct, frozen=True):
@@ -122,13 +123,15 @@ class InventoryFile(Struct, frozen=True):
 
 def read_inventory(raw: bytes, file: str) -> InventoryFile:
     """Parse an inventory. Raises ``FormatError`` for invalid TOML, and ``InventoryError`` for invalid content."""
-    values = _read_toml(text_of(raw, file)[0], file)
+    text, _ = text_of(raw, file)
+    values = _read_toml(text, file)
     if faults := tuple(_faults(values, Inventory, ())):
         raise InventoryError(file, *faults)
     return InventoryFile(msgspec.convert(values, Inventory), file)
 
 
 def _read_toml(text: str, file: str) -> dict[str, Any]:
+    """Parse TOML. Raises ``FormatError`` for a syntax error, and for a text that is too costly to parse."""
     lines = text.split("\n")
     for number, content in enumerate(lines, 1):
         if content.count(".") > _MAX_DOTS:
@@ -136,25 +139,31 @@ def _read_toml(text: str, file: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        # before Python 3.14, only the message has the position
-        found = _ERROR_POSITION.search(str(error))
-        words = _ERROR_POSITION.sub("", str(error))
-        line, column = (int(found[1]), int(found[2])) if found and found[1] else (len(lines), len(lines[-1]) + 1)
-        reason = f"an error: {words[:1].lower()}{words[1:]}"
-        raise FormatError(Position(file, line, column), "valid TOML", reason) from None
+        raise _syntax_error(str(error), lines, file) from None
     except (RecursionError, ValueError):
         # nested too deeply, or a number with more digits than Python reads
         raise FormatError(Position(file, 1, 1), "TOML with fewer levels and shorter numbers", "more") from None
 
 
+def _syntax_error(message: str, lines: list[str], file: str) -> FormatError:
+    """Convert an error message of tomllib. Before Python 3.14, only the message has the position."""
+    place = _ERROR_POSITION.search(message)
+    if place and place[1]:
+        position = Position(file, int(place[1]), int(place[2]))
+    else:
+        position = Position(file, len(lines), len(lines[-1]) + 1)  # the end of the file
+    reason = _ERROR_POSITION.sub("", message)
+    return FormatError(position, "valid TOML", f"an error: {reason[:1].lower()}{reason[1:]}")
+
+
 def schema() -> dict[str, Any]:
     """Return the JSON Schema of the file, for editors."""
-    made: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(msgspec.json.schema(Inventory)))
+    generated: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(msgspec.json.schema(Inventory)))
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "symphony-doctor.toml",
         "description": "Inventory of symphony-doctor; see docs/inventory.md.",
-        **made,
+        **generated,
     }
 
 
@@ -166,57 +175,72 @@ def dotted(path: TomlPath) -> str:
 
 def suggest(word: str, known: tuple[str, ...]) -> str:
     """Return a hint with the closest known word, or with all known words if none is close."""
-    found = difflib.get_close_matches(word.lower(), known, 1)
-    return f"did you mean {found[0]}?" if found else f"expected one of {', '.join(known)}"
+    closest = difflib.get_close_matches(word.lower(), known, 1)
+    return f"did you mean {closest[0]}?" if closest else f"expected one of {', '.join(known)}"
 
 
 def _faults(value: object, kind: Any, path: TomlPath) -> Iterator[str]:  # noqa: ANN401 - a type hint
-    options = _options(kind)
+    """Yield a message for each part of a TOML value that does not fit the type hint ``kind``.
+
+    Tables and lists are examined entry by entry, because msgspec would report only the first fault.
+    """
+    allowed_types = _allowed_types(kind)
     if isinstance(value, dict):
-        table = next((each for each in options if _is_table(each)), None)
-        if table is not None:
-            yield from _in_table(value, table, path)
+        table_type = next((allowed for allowed in allowed_types if _is_table(allowed)), None)
+        if table_type is not None:
+            yield from _table_faults(value, table_type, path)
             return
     if isinstance(value, list):
-        items = next((each for each in options if get_origin(each) is tuple), None)
-        if items is not None:
+        list_type = next((allowed for allowed in allowed_types if get_origin(allowed) is tuple), None)
+        if list_type is not None:
+            item_type = get_args(list_type)[0]
             for index, item in enumerate(value):
-                yield from _faults(item, get_args(items)[0], (*path, index))
+                yield from _faults(item, item_type, (*path, index))
             return
     try:
         msgspec.convert(value, kind)
     except msgspec.ValidationError:
-        expected = " or ".join(dict.fromkeys(map(_words, options)))
-        yield f"{dotted(path)}: expected {expected}, found {_found(value)}"
+        expected = " or ".join(dict.fromkeys(map(_describe_type, allowed_types)))
+        yield f"{dotted(path)}: expected {expected}, found {_describe_value(value)}"
 
 
-def _in_table(value: Mapping[str, object], kind: Any, path: TomlPath) -> Iterator[str]:  # noqa: ANN401
-    if get_origin(kind) is dict:
-        for key, each in value.items():
-            if not key.strip():
-                yield f"{dotted(path)}: expected a name, found an empty key"
-            yield from _faults(each, get_args(kind)[1], (*path, key))
+def _table_faults(table: Mapping[str, object], kind: Any, path: TomlPath) -> Iterator[str]:  # noqa: ANN401
+    """Yield the faults of a table. ``kind`` is a ``dict``, whose keys the user chooses, or a struct with fixed keys."""
+    if get_origin(kind) is not dict:
+        yield from _struct_faults(table, kind, path)
         return
-    hints = get_type_hints(kind, include_extras=True)
-    fields = dict(zip(kind.__struct_encode_fields__, map(hints.__getitem__, kind.__struct_fields__), strict=True))
-    for key, each in value.items():
-        if key in fields:
-            yield from _faults(each, fields[key], (*path, key))
+    _, value_type = get_args(kind)
+    for key, value in table.items():
+        if not key.strip():
+            yield f"{dotted(path)}: expected a name, found an empty key"
+        yield from _faults(value, value_type, (*path, key))
+
+
+def _struct_faults(table: Mapping[str, object], struct: type[Struct], path: TomlPath) -> Iterator[str]:
+    """Yield the invalid values, the unknown keys and the missing keys of a table with fixed keys."""
+    hints = get_type_hints(struct, include_extras=True)
+    toml_keys = struct.__struct_encode_fields__
+    type_by_key = {key: hints[field] for key, field in zip(toml_keys, struct.__struct_fields__, strict=True)}
+    for key, value in table.items():
+        if key in type_by_key:
+            yield from _faults(value, type_by_key[key], (*path, key))
         else:
             where = f" in {dotted(path)}" if path else ""
-            yield f"unknown key {key!r}{where}: {suggest(key, tuple(fields))}"
-    required = kind.__struct_encode_fields__[: len(fields) - len(kind.__struct_defaults__)]
-    lacking = [key for key in required if key not in value]
-    if lacking:
-        yield f"{dotted(path)} has no {' and no '.join(lacking)}"
+            yield f"unknown key {key!r}{where}: {suggest(key, tuple(type_by_key))}"
+    # the fields without a default come first
+    required_count = len(toml_keys) - len(struct.__struct_defaults__)
+    missing_keys = [key for key in toml_keys[:required_count] if key not in table]
+    if missing_keys:
+        yield f"{dotted(path)} has no {' and no '.join(missing_keys)}"
 
 
-def _options(kind: Any) -> tuple[Any, ...]:  # noqa: ANN401 - a type hint
+def _allowed_types(kind: Any) -> tuple[Any, ...]:  # noqa: ANN401 - a type hint
     """Return the types that a hint allows, without ``Annotated`` metadata and ``None``."""
     if get_origin(kind) is Annotated:
-        return _options(get_args(kind)[0])
+        return _allowed_types(get_args(kind)[0])
     if get_origin(kind) in {UnionType, Union}:
-        return tuple(each for option in get_args(kind) for each in _options(option) if each is not NoneType)
+        alternatives = chain.from_iterable(map(_allowed_types, get_args(kind)))
+        return tuple(alternative for alternative in alternatives if alternative is not NoneType)
     return (kind,)
 
 
@@ -224,23 +248,26 @@ def _is_table(kind: Any) -> bool:  # noqa: ANN401 - a type hint
     return get_origin(kind) is dict or (isinstance(kind, type) and issubclass(kind, Struct))
 
 
-def _words(kind: Any) -> str:  # noqa: ANN401 - a type hint
+def _describe_type(kind: Any) -> str:  # noqa: ANN401 - a type hint
+    """Describe a type of the schema for the user, as it follows the word "expected" in an error message."""
     if get_origin(kind) is Literal:
         return f"one of {', '.join(get_args(kind))}"
     if get_origin(kind) is tuple:
-        return "a list of tables" if _is_table(_options(get_args(kind)[0])[0]) else "a list of strings"
+        item_hint = get_args(kind)[0]
+        item_type = _allowed_types(item_hint)[0]
+        return "a list of tables" if _is_table(item_type) else "a list of strings"
     if _is_table(kind):
         return "a table"
-    words = {
+    descriptions = {
         str: "a string in quotes",
         bool: "true or false",
         float: "a number from 0 to 1e15",
         date: "a date such as 2027-01-31",
     }
-    return words[kind]
+    return descriptions[kind]
 
 
-def _found(value: object) -> str:
+def _describe_value(value: object) -> str:
     """Describe the type of a value. The value itself could be a misplaced secret."""
     kinds = (
         (bool, "true or false"),
@@ -249,7 +276,7 @@ def _found(value: object) -> str:
         (dict, "a table"),
         (list, "a list"),
     )
-    return next((words for kind, words in kinds if isinstance(value, kind)), "a date or a time")
+    return next((description for kind, description in kinds if isinstance(value, kind)), "a date or a time")
 
 
 _GROUPS: Final = (("nodes", "servers"), ("creds", "nkey", "context"), ("tlscert", "tlskey"))
@@ -266,18 +293,20 @@ class Choice(Struct, frozen=True):
 
     def value(self, name: str) -> Any:  # noqa: ANN401 - of whatever type the field is
         """Return the value of a field of ``Profile``."""
-        return getattr(self._table(name)[0], name)
+        table, _ = self._table(name)
+        return getattr(table, name)
 
     def path(self, name: str) -> TomlPath:
         """Return the key path of a field's effective value."""
-        return (*self._table(name)[1], _KEYS[name])
+        _, table_path = self._table(name)
+        return (*table_path, _KEYS[name])
 
     @property
     def thresholds(self) -> Iterator[tuple[str, str, float, TomlPath]]:
         """Yield code, name, value and key path of each threshold: first the top level's, then the profile's."""
         for table, path in self._tables:
-            for code, named in table.thresholds.items():
-                for name, value in named.items():
+            for code, values_by_name in table.thresholds.items():
+                for name, value in values_by_name.items():
                     yield code, name, value, (*path, "thresholds", code, name)
 
     @property
@@ -290,25 +319,29 @@ class Choice(Struct, frozen=True):
     @property
     def _tables(self) -> tuple[tuple[Profile, TomlPath], ...]:
         """Return the top-level table, then that of the selected profile, each with its key path."""
-        outside: tuple[Profile, TomlPath] = (self.file.inventory, ())
+        top_level: tuple[Profile, TomlPath] = (self.file.inventory, ())
         if self.profile is None:
-            return (outside,)
-        return outside, (self.file.inventory.profiles[self.profile], ("profiles", self.profile))
+            return (top_level,)
+        return top_level, (self.file.inventory.profiles[self.profile], ("profiles", self.profile))
 
     def _table(self, name: str) -> tuple[Profile, TomlPath]:
-        """Return the table that a field is taken from."""
-        own, path = self._tables[-1]
-        together: tuple[str, ...] = next((group for group in _GROUPS if name in group), (name,))
+        """Return the table that a field is taken from, with its key path.
+
+        That is the selected profile if it sets the field or another of the same group, else the top level.
+        """
+        profile, path = self._tables[-1]
+        related_fields: tuple[str, ...] = next((group for group in _GROUPS if name in group), (name,))
         if name == "backups":
             # a profile with its own nodes is another cluster, whose backups must not mix with these
-            together = (name, "nodes", "servers", "context")
-        return (own, path) if any(getattr(own, each) for each in together) else self._tables[0]
+            related_fields = (name, "nodes", "servers", "context")
+        is_set_in_profile = any(getattr(profile, field) for field in related_fields)
+        return (profile, path) if is_set_in_profile else self._tables[0]
 
 
 def choose(file: InventoryFile, profile: str | None) -> Choice:
     """Select a profile, or the top level for ``None``. Raises ``InventoryError`` for an unknown profile."""
-    known = tuple(file.inventory.profiles)
-    if profile is not None and profile not in known:
-        hint = suggest(profile, known) if known else "the file has no profiles"
+    profiles = tuple(file.inventory.profiles)
+    if profile is not None and profile not in profiles:
+        hint = suggest(profile, profiles) if profiles else "the file has no profiles"
         raise InventoryError(file.name, f"unknown profile {profile!r}: {hint}")
     return Choice(file, profile)

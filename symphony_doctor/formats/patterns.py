@@ -25,5 +25,5 @@ class _Pattern:
         if name not in _METHODS:
             raise AttributeError(name)
         compiled = re.compile(self.pattern, self.flags)
-        vars(self).update({each: getattr(compiled, each) for each in _METHODS})
+        vars(self).update({method: getattr(compiled, method) for method in _METHODS})
         return getattr(compiled, name)

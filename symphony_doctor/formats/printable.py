@@ -43,4 +43,11 @@ def one_line(text: str) -> str:
     if text.isascii() and text.isidentifier():
         return text  # the common case
     line = " ".join(printable(text).split())
-    return _CI_COMMAND.sub(lambda it: f"{it[0][0]} {it[0][1:]}", line) if "##" in line or "::" in line else line
+    may_have_command = "##" in line or "::" in line
+    return _CI_COMMAND.sub(_split_marker, line) if may_have_command else line
+
+
+def _split_marker(match: re.Match[str]) -> str:
+    """Put a blank into the ``##`` or ``::`` that begins a CI command."""
+    marker = match[0]
+    return f"{marker[0]} {marker[1:]}"

@@ -60,43 +60,59 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> SymphonyConfig:
 
     `fingerprint` is called with every secret, and with each secret part of a longer value.
     """
-    leaves = json_places.leaves(json_places.text_of(raw, file)[0], file)
+    content, _ = json_places.text_of(raw, file)
+    leaves = json_places.leaves(content, file)
     texts = [(leaf.value, str(leaf.position)) for leaf in leaves if isinstance(leaf.value, str)]
-    tokens = [Located(jwt, where) for text, where in texts for jwt in _tokens(text)]
+    tokens: list[Located[Jwt]] = []
+    seeds: list[SeedReference] = []
+    for text, where in texts:
+        tokens += [Located(jwt, where) for jwt in _tokens(text)]
+        seeds += _seeds(text, where)
     paths = _masked_paths(leaves, fingerprint)
     return SymphonyConfig(
         settings=tuple(_setting(leaf, path, fingerprint) for leaf, path in zip(leaves, paths, strict=True)),
-        operators=tuple(each for each in tokens if each.value.kind == "operator"),
-        accounts=tuple(each for each in tokens if each.value.kind == "account"),
-        seeds=tuple(seed for text, where in texts for seed in _seeds(text, where)),
+        operators=tuple(token for token in tokens if token.value.kind == "operator"),
+        accounts=tuple(token for token in tokens if token.value.kind == "account"),
+        seeds=tuple(seeds),
     )
 
 
 def storage_location(raw: bytes) -> str:
     """Return ``storage.location`` of the file; nothing if it has none, or is not valid."""
     try:
-        leaves = json_places.leaves(json_places.text_of(raw, "")[0], "")
+        content, _ = json_places.text_of(raw, "")
+        leaves = json_places.leaves(content, "")
     except FormatError:
         return ""
-    found = next((leaf.value for leaf in leaves if leaf.path == ("storage", "location")), "")
-    return found if isinstance(found, str) and found.isprintable() else ""
+    location = next((leaf.value for leaf in leaves if leaf.path == ("storage", "location")), "")
+    return location if isinstance(location, str) and location.isprintable() else ""
 
 
 def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
+    """Convert a leaf to a setting without secrets. ``path`` is its key path, with secret keys masked already.
+
+    A value stays readable only if it is empty, is public by its form, or has a shape that the allowlist permits for
+    its key. Any other value counts as a secret, and a fingerprint replaces it.
+    """
     if leaf.value is None or leaf.value == "":
         return Setting(path, leaf.value, leaf.spelling, leaf.position)
     is_text = isinstance(leaf.value, str)
     text = leaf.value if isinstance(leaf.value, str) else leaf.spelling
     if is_text and secret_values.is_public(text):
-        return Setting(path, leaf.value, _shortened(text) or leaf.spelling, leaf.position)
+        return Setting(path, leaf.value, _jwt_summary(text) or leaf.spelling, leaf.position)
+
     names = tuple(key for key in leaf.path if not isinstance(key, Index))
-    rule = harmless.fitting(symphony_values.rule_of(names), text)
-    if rule is None:
-        whole = harmless.masked(text, fingerprint, names)
-        # the number 1 and the text "1" are not the same
-        shown = whole if is_text else fingerprint(Unlisted(f"{type(leaf.value).__name__} {text}"))
-        return Setting(path, None, shown, leaf.position, secret=True)
-    shown, is_masked = harmless.shown(rule, text, fingerprint, names=names)
+    allowed_shapes = symphony_values.rule_of(names)
+    shape = harmless.fitting(allowed_shapes, text)
+    if shape is None:
+        display = harmless.masked(text, fingerprint, names)
+        if not is_text:
+            # the number 1 and the text "1" must not have the same fingerprint
+            display = fingerprint(Unlisted(f"{type(leaf.value).__name__} {text}"))
+        return Setting(path, None, display, leaf.position, secret=True)
+
+    # a value of an allowed shape can still have a secret part, such as the password in a URL
+    shown, is_masked = harmless.shown(shape, text, fingerprint, names=names)
     if not is_masked:
         return Setting(path, leaf.value, leaf.spelling, leaf.position)
     display = shown if FINGERPRINT.fullmatch(shown) else json.dumps(shown, ensure_ascii=False)
@@ -104,9 +120,12 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
 
 
 def _masked_paths(leaves: Iterable[Leaf], fingerprint: Fingerprint) -> list[Path]:
-    """Return each leaf's path with secret keys masked. List indexes are never masked."""
-    shown = cache(partial(_shown_key, fingerprint=fingerprint))
-    found = []
+    """Return the path of each leaf, with the keys masked that could be secrets. List indexes are never masked.
+
+    Each key is judged with its parent key: in a group of users, a key can be a user name or a password.
+    """
+    mask_key = cache(partial(_shown_key, fingerprint=fingerprint))
+    paths = []
     for leaf in leaves:
         parent = ""
         path = []
@@ -114,10 +133,10 @@ def _masked_paths(leaves: Iterable[Leaf], fingerprint: Fingerprint) -> list[Path
             if isinstance(key, Index):
                 path.append(str(key))
                 continue
-            path.append(shown(key, parent))
+            path.append(mask_key(key, parent))
             parent = key
-        found.append(tuple(path))
-    return found
+        paths.append(tuple(path))
+    return paths
 
 
 def _shown_key(key: str, parent: str, fingerprint: Fingerprint) -> str:
@@ -126,7 +145,7 @@ def _shown_key(key: str, parent: str, fingerprint: Fingerprint) -> str:
     return harmless.masked(key, fingerprint)
 
 
-def _shortened(value: str) -> str | None:
+def _jwt_summary(value: str) -> str | None:
     """Summarise the JWT of an operator or account in one line; None for anything else."""
     if not value.startswith("eyJ"):
         return None

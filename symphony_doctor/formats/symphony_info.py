@@ -19,7 +19,7 @@ from symphony_doctor.formats.secrets import find as secret_values
 
 MAX_ADDRESSES: Final = 5
 _MAX_LEVELS: Final = 4
-_LONGEST: Final = 2048
+_MAX_TEXT_CHARACTERS: Final = 2048
 
 _VERSION: Final = lazy_pattern(r"v?([0-9]{1,6}\.[0-9]{1,6}(?:\.[0-9]{1,8})?(?:[-+][0-9A-Za-z.+-]{1,48})?)")
 _OWN_VERSION: Final = lazy_pattern(r"(?:symphony|app|product|build|release)?version|release")
@@ -32,67 +32,99 @@ _DOMAIN: Final = lazy_pattern(
 )
 """A name with a usual top-level domain. Subjects and names of accounts have dots too."""
 _LABEL: Final = lazy_pattern(r"(?:external[-_]?)?(?:host(?:name)?|domain|url)[:=]")
-_NO_HOSTS: Final = frozenset({"imports", "exports", "mappings", "signing_keys", "default_permissions", "trace"})
+_SUBJECT_CLAIMS: Final = frozenset({"imports", "exports", "mappings", "signing_keys", "default_permissions", "trace"})
 """Claims of an account that contain subjects."""
 
 Leaf = tuple[tuple[str, ...], str]
 
 
 def version(body: bytes) -> str:
-    """Return Symphony's version in a response, without a leading ``v``. That of a component does not count."""
-    found = {
-        match[1]
-        for path, text in _leaves(json_or_none(body))
-        if _OWN_VERSION.fullmatch(re.sub(r"[-_]", "", "".join(path).removeprefix("data")))
-        if (match := _VERSION.fullmatch(text)) and not secret_values.find(text)
-    }
-    return found.pop() if len(found) == 1 else ""
+    """Return Symphony's version in a JSON response, without a leading ``v``; empty unless there is exactly one.
+
+    The version of a component does not count.
+    """
+    versions = set()
+    for path, text in _leaves(json_or_none(body)):
+        if not _OWN_VERSION.fullmatch(_joined_key(path)):
+            continue
+        number = _VERSION.fullmatch(text)
+        if number and not secret_values.find(text):
+            versions.add(number[1])
+    return versions.pop() if len(versions) == 1 else ""
+
+
+def _joined_key(path: tuple[str, ...]) -> str:
+    """Join a key path to one word, without separators and a leading ``data``: data.app_version gives appversion."""
+    return re.sub(r"[-_]", "", "".join(path).removeprefix("data"))
 
 
 def nats_addresses(body: bytes) -> tuple[tuple[str, int], ...]:
     """Return the NATS client addresses in a response: URLs of NATS, and ``HOST:PORT`` under a key that names NATS."""
-    found: dict[tuple[str, int], None] = {}
+    addresses: dict[tuple[str, int], None] = {}  # an ordered set
     for path, text in _leaves(json_or_none(body)):
         key = ".".join(path)
-        for part in () if _OTHER_PORT.search(key) else text.split(","):
+        if _OTHER_PORT.search(key):
+            continue  # the key names another port than that for clients, such as that of the routes
+        for part in text.split(","):
             scheme, _, rest = part.strip().rpartition("://")
-            if (place := _place(rest)) and (scheme in {"nats", "tls"} or (not scheme and "nats" in key and place[1])):
-                found[place[0], place[1] or DEFAULT_CLIENT_PORT] = None
-    return tuple(found)[:MAX_ADDRESSES]
+            address = _host_and_port(rest)
+            if address is None:
+                continue
+            host, port = address
+            is_nats_url = scheme in {"nats", "tls"}
+            is_under_nats_key = not scheme and "nats" in key and port is not None
+            if is_nats_url or is_under_nats_key:
+                addresses[host, port or DEFAULT_CLIENT_PORT] = None
+    return tuple(addresses)[:MAX_ADDRESSES]
 
 
 def issuer(body: bytes) -> str:
     """Return the OIDC issuer in a response: the one text under a key such as ``issuer``. It is not masked."""
-    found = {
-        text
-        for path, text in _leaves(json_or_none(body))
-        if path and _ISSUER.fullmatch(re.sub(r"[-_]", "", "".join(path).removeprefix("data")))
-    }
-    text = found.pop() if len(found) == 1 else ""
-    return text if _place(text.rpartition("://")[2]) else ""
+    issuers = {text for path, text in _leaves(json_or_none(body)) if path and _ISSUER.fullmatch(_joined_key(path))}
+    url = issuers.pop() if len(issuers) == 1 else ""
+    _, _, without_scheme = url.rpartition("://")
+    return url if _host_and_port(without_scheme) else ""
 
 
 def host_names(jwt: str) -> tuple[str, ...]:
     """Return the hosts that are a whole claim or tag of an account JWT, by themselves or as a URL."""
     try:
-        claims = json_or_none(base64.urlsafe_b64decode(f"{jwt.split('.')[1]}=="))
+        payload = jwt.split(".")[1]
+        claims = json_or_none(base64.urlsafe_b64decode(f"{payload}=="))
     except (IndexError, ValueError):
         return ()
-    found: dict[str, None] = {}
-    for path, text in _leaves(claims):
-        label = _LABEL.match(text)
-        scheme, _, rest = text[label.end() if label else 0 :].rpartition("://")
-        place = _place(rest) if _NO_HOSTS.isdisjoint(path) and (scheme or "@" not in rest) else None
-        # a link to the vendor's documentation is not the address of this installation
-        if place is None or f".{place[0]}".endswith(".cirata.com") or place[0].startswith("cirata."):
-            continue
-        if scheme in {"http", "https", "nats", "tls"} or label or _DOMAIN.fullmatch(place[0]) or _is_ip(place[0]):
-            found[place[0]] = None
-    return tuple(found)[:MAX_ADDRESSES]
+    # subjects have dots too, and would pass for host names
+    texts = (text for path, text in _leaves(claims) if _SUBJECT_CLAIMS.isdisjoint(path))
+    hosts = dict.fromkeys(filter(None, map(_host_of_claim, texts)))
+    return tuple(hosts)[:MAX_ADDRESSES]
 
 
-def _place(text: str) -> tuple[str, int | None] | None:
-    """Return the host and the port of a URL without its scheme. A user and a password are dropped."""
+def _host_of_claim(text: str) -> str | None:
+    """Return the host that a claim or a tag names; ``None`` unless the text is clearly an address.
+
+    It is one if it has a known scheme, a label such as ``host:`` or a usual top-level domain, or is an IP address.
+    """
+    label = _LABEL.match(text)
+    unlabelled = text[label.end() :] if label else text
+    scheme, _, rest = unlabelled.rpartition("://")
+    is_email_address = not scheme and "@" in rest
+    address = None if is_email_address else _host_and_port(rest)
+    if address is None:
+        return None
+    host, _ = address
+    # a link to the vendor's documentation is not the address of this installation
+    if f".{host}".endswith(".cirata.com") or host.startswith("cirata."):
+        return None
+    has_known_scheme = scheme in {"http", "https", "nats", "tls"}
+    is_clearly_host = has_known_scheme or label or _DOMAIN.fullmatch(host) or _is_ip(host)
+    return host if is_clearly_host else None
+
+
+def _host_and_port(text: str) -> tuple[str, int | None] | None:
+    """Return the host and the port of a URL without its scheme; ``None`` if they are invalid or look like a secret.
+
+    A user and a password are dropped.
+    """
     try:
         parts = urlsplit(f"//{text}")
         host = (parts.hostname or "").rstrip(".")
@@ -100,7 +132,8 @@ def _place(text: str) -> tuple[str, int | None] | None:
     except ValueError:
         return None
     is_valid = (_HOST.fullmatch(host) or _is_ip(host)) and port != 0 and " " not in text
-    return (host, port) if is_valid and not secret_values.find(parts.netloc.rpartition("@")[2]) else None
+    _, _, without_login = parts.netloc.rpartition("@")
+    return (host, port) if is_valid and not secret_values.find(without_login) else None
 
 
 def _is_ip(host: str) -> bool:
@@ -113,7 +146,7 @@ def _is_ip(host: str) -> bool:
 
 def _leaves(value: object, path: tuple[str, ...] = (), level: int = 0) -> Iterator[Leaf]:
     """Yield each text with the keys above it, in lower case."""
-    if isinstance(value, str) and len(value) <= _LONGEST:
+    if isinstance(value, str) and len(value) <= _MAX_TEXT_CHARACTERS:
         yield path, value
     elif isinstance(value, dict) and level < _MAX_LEVELS:
         for key, part in value.items():

@@ -6,6 +6,7 @@ harmless settings. A usual name counts only inside known groups of settings: und
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -98,7 +99,17 @@ _USUAL: Final = (
         stream streams subject subjects tags prefix namespace""",
     ),
 )
-_NAMES: Final = {name: shapes for shapes, names in _USUAL for name in names.split()}
+
+
+def _index_by_name(table: Iterable[tuple[tuple[Shape, ...], str]]) -> dict[str, tuple[Shape, ...]]:
+    """Turn rows of shapes and blank-separated names into the shapes of each name."""
+    shapes_by_name: dict[str, tuple[Shape, ...]] = {}
+    for shapes, names in table:
+        shapes_by_name |= dict.fromkeys(names.split(), shapes)
+    return shapes_by_name
+
+
+_SHAPES_BY_NAME: Final = _index_by_name(_USUAL)
 """The allowed shapes of a value, by the ending of its key."""
 
 _MORE: Final = word_set("""
@@ -113,8 +124,8 @@ _MORE: Final = word_set("""
 """Further words that can occur in a key, but do not determine the value's shape."""
 _SENSITIVE: Final = word_set("key secret token password credentials auth")
 _PIECES: Final = lazy_pattern(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[^\W_]+")
-_COUNTED: Final = frozenset({"max", "min", "num", "total", "maximum", "minimum"})
-_SWITCH: Final = frozenset(
+_QUANTITY_PREFIXES: Final = frozenset({"max", "min", "num", "total", "maximum", "minimum"})
+_FLAG_PREFIXES: Final = frozenset(
     {"is", "has", "use", "enable", "disable", "allow", "private", "public", "skip", "no", "with", "without"}
 )
 _PEOPLE: Final = lazy_pattern(r"(?i:user|login|account|member|people|person|admin)s?$")
@@ -154,20 +165,28 @@ def _is_group(name: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def _shapes(name: str) -> tuple[Shape, ...]:
+    """Return the shapes in which the value of an undocumented key may be shown, judged by the words of the key.
+
+    A key with an unknown word gets none. Otherwise its last word decides, and a first word such as ``max`` or ``is``
+    adds shapes.
+    """
     words = _words(name)
-    whole = _NAMES.get("".join(words))
-    if whole is not None:
-        return whole
-    if not words or not all(word in _KNOWN or word.isdigit() for word in words):
+    shapes_of_whole_name = _SHAPES_BY_NAME.get("".join(words))
+    if shapes_of_whole_name is not None:
+        return shapes_of_whole_name
+    if not words or not all(word in _KNOWN_WORDS or word.isdigit() for word in words):
         return ()
-    found: tuple[Shape, ...] = _NAMES.get(words[-1], ())
-    if words[0] in _COUNTED:
-        found = (*found, Shape.SIZE, Shape.DURATION)
-    if words[0] in _SWITCH:
-        found = (*found, Shape.FLAG)
-    return found if _SENSITIVE.isdisjoint(words) else tuple(shape for shape in found if shape in _OF_SECRETS)
+    shapes: tuple[Shape, ...] = _SHAPES_BY_NAME.get(words[-1], ())
+    if words[0] in _QUANTITY_PREFIXES:
+        shapes = (*shapes, Shape.SIZE, Shape.DURATION)
+    if words[0] in _FLAG_PREFIXES:
+        shapes = (*shapes, Shape.FLAG)
+    if _SENSITIVE.isdisjoint(words):
+        return shapes
+    # a key such as token_lifetime may describe a secret, but must not show one
+    return tuple(shape for shape in shapes if shape in _SHAPES_FOR_SECRETS)
 
 
-_KNOWN: Final = _GROUPS | _NAMES.keys() | _MORE
-_OF_SECRETS: Final = frozenset({Shape.FLAG, Shape.DURATION, Shape.TIME, Shape.PLACE})
+_KNOWN_WORDS: Final = _GROUPS | _SHAPES_BY_NAME.keys() | _MORE
+_SHAPES_FOR_SECRETS: Final = frozenset({Shape.FLAG, Shape.DURATION, Shape.TIME, Shape.PLACE})
 """Shapes that can describe a secret without revealing it, such as its lifetime or location."""

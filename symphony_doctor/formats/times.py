@@ -31,8 +31,8 @@ _UNITS: Final = (
 )
 _DAYS_FROM_TODAY: Final = {"today": 0, "yesterday": -1}
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
-_LONGEST_TEXT: Final = 300
-_LONGEST_DURATION: Final = 1000 * 365 * DAY
+_MAX_TEXT_CHARACTERS: Final = 300
+_MAX_DURATION_SECONDS: Final = 1000 * 365 * DAY
 _YEARS_BETWEEN_LEAP_DAYS: Final = 8
 
 _NUMBER: Final = lazy_pattern(r"[0-9]+(?:\.[0-9]+)?")
@@ -91,7 +91,7 @@ def read_duration(text: str) -> float:
         seconds = sum(float(number) * _seconds_of(unit) for number, unit in _AMOUNT.findall(text))
     else:
         raise TimeError
-    if not 0 < seconds <= _LONGEST_DURATION:
+    if not 0 < seconds <= _MAX_DURATION_SECONDS:
         raise TimeError
     return seconds
 
@@ -103,19 +103,19 @@ def read_time(text: str, now: float) -> Time:
     """
     text = trimmed(text)
     try:
-        found = _read_moment(text, now) or _read_age(text, now) or _read_iso(text)
+        parsed = _read_moment(text, now) or _read_age(text, now) or _read_iso(text)
         # an absurd time must fail here, and not where it is printed
-        datetime.fromtimestamp(found.start + found.precision, UTC)
+        datetime.fromtimestamp(parsed.start + parsed.precision, UTC)
     except TimeError:
         raise
     except (ValueError, OverflowError, OSError):
         raise TimeError from None
-    return found
+    return parsed
 
 
 def trimmed(text: str) -> str:
     """Remove the text that is easily selected with a time: quotes, punctuation, the tick of an axis, and its age."""
-    if len(text) > _LONGEST_TEXT:
+    if len(text) > _MAX_TEXT_CHARACTERS:
         raise TimeError
     text = " ".join(text.split()).lstrip("\"'`|([").rstrip("\"'`.,:;)]")
     return re.sub(r", [0-9]+ [a-z]+ before this report$", "", text)
@@ -131,28 +131,45 @@ def _seconds_of(unit: str) -> float:
 
 
 def _read_moment(text: str, now: float) -> Time | None:
+    """Read a point in time; return ``None`` if the text has none of these forms.
+
+    The forms are ``now``, a Unix time, digits such as ``202612301408``, a file name with a time stamp, and a day or a
+    time of day with an optional zone.
+    """
     if text.lower() == "now":
         return Time(now, TimeForm.AGE)
     if _UNIX_TIME.fullmatch(text):
         return Time(float(text.removeprefix("@")))
     if digits := _DIGITS_OF_DATE.fullmatch(text):
-        return _read_iso(f"{digits[1]}T{digits[2]}" if digits[2] else text)
-    if name := _IN_FILE_NAME.fullmatch(text):
-        return _read_iso(name[1] or name[2])
+        day_digits, clock_digits = digits.groups()
+        return _read_iso(f"{day_digits}T{clock_digits}" if clock_digits else text)
+    if file_name := _IN_FILE_NAME.fullmatch(text):
+        return _read_iso(file_name[1] or file_name[2])
     parts = _DAY_AND_CLOCK.fullmatch(text)
-    if parts and (parts["clock"] or (parts["day"] and (parts["zone"] or "UTC").isalpha())):
-        return _read_day_and_clock((parts["day"] or "").lower(), parts["clock"] or "", parts["zone"] or "", now)
+    if parts is None:
+        return None
+    day = parts["day"] or ""
+    clock = parts["clock"] or ""
+    zone = parts["zone"] or ""
+    # a day alone can have the name of a zone, but not an offset such as -05
+    has_offset = bool(zone) and not zone.isalpha()
+    if clock or (day and not has_offset):
+        return _read_day_and_clock(day.lower(), clock, zone, now)
     return None
 
 
 def _read_age(text: str, now: float) -> Time | None:
+    """Read a time that is given as its distance from ``now``: ``2 hours ago``, ``90`` or ``2h``; else ``None``."""
     if age := _AGE.fullmatch(text):
         amount = age[1] or age[2]
-        # the report rounds a very recent time to this
-        return Time(now if amount == "0 s" else now - read_duration(amount), TimeForm.AGE)
+        if amount == "0 s":  # the report rounds a very recent time to this
+            return Time(now, TimeForm.AGE)
+        return Time(now - read_duration(amount), TimeForm.AGE)
     if _NUMBER.fullmatch(text):
         return Time(now - read_duration(text), TimeForm.NUMBER)
-    if not _AMOUNT.sub("", text) and not re.match(r"[0-9]{4,8}[TW]", text):
+    has_only_amounts = not _AMOUNT.sub("", text)
+    looks_like_iso_date = re.match(r"[0-9]{4,8}[TW]", text)
+    if has_only_amounts and not looks_like_iso_date:
         return Time(now - read_duration(text), TimeForm.DURATION)
     return None
 
@@ -161,30 +178,46 @@ def _read_iso(text: str) -> Time:
     """Read the other forms of ISO 8601, such as ``20261230T140800Z``."""
     moment = datetime.fromisoformat(text)
     clock = re.search(r"(?:[T ]|(?<=^[0-9]{8})-)([0-9]*)", text.replace(":", ""))
-    precision = {2: _HOUR, 4: _MINUTE}.get(len(clock[1]), 1) if clock else DAY
+    precision_by_digit_count = {2: _HOUR, 4: _MINUTE}
+    precision = precision_by_digit_count.get(len(clock[1]), 1) if clock else DAY
     return Time(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp(), precision=precision)
 
 
 def _read_day_and_clock(day: str, clock: str, zone_name: str, now: float) -> Time:
-    is_from_log = "/" in day or day[:3] in _MONTHS
-    zone = _zone_of(zone_name) if zone_name else None if is_from_log else UTC
+    """Return the time that a day, a time of day and a zone name; each of them can be empty. Raises ``TimeError``.
+
+    If the day or the year is missing, take the latest such time that is not after ``now``.
+    """
+    zone = _zone_of(zone_name) if zone_name else _default_zone(day)
     today = datetime.fromtimestamp(now, zone).date()
-    time_of_day = datetime.fromisoformat(f"{today}T{re.sub('^(?=.:)', '0', clock) or '00:00'}").time()
+    padded_clock = re.sub("^(?=.:)", "0", clock) or "00:00"  # 9:05 becomes 09:05
+    time_of_day = datetime.fromisoformat(f"{today}T{padded_clock}").time()
     candidates = [datetime.combine(candidate, time_of_day, zone).timestamp() for candidate in _days_of(day, today)]
     if not candidates:
         raise TimeError
     start = next((candidate for candidate in candidates if candidate <= now), candidates[0])
+    precision_by_colon_count = {1: _MINUTE, 2: 1}
+    # the doctor prints its own times as 2026-12-30, always in UTC
     is_printed_form = bool(re.fullmatch(r"[0-9]{4}-.*", day))
     return Time(
         start,
         TimeForm.COMPLETE if day else TimeForm.TIME_OF_DAY,
-        precision={1: _MINUTE, 2: 1}.get(clock.count(":"), DAY),
+        precision=precision_by_colon_count.get(clock.count(":"), DAY),
         is_zone_assumed=not zone_name and not is_printed_form,
     )
 
 
+def _default_zone(day: str) -> timezone | None:
+    """Return the zone of a time that names none: ``None``, which is local time, for the forms of logs, else UTC."""
+    is_from_log = "/" in day or day[:3] in _MONTHS
+    return None if is_from_log else UTC
+
+
 def _days_of(day: str, today: date) -> list[date]:
-    """Return the days that a text can mean, the latest first."""
+    """Return the days that a text such as ``yesterday``, ``dec 30`` or ``2026-12-30`` can mean, the latest first.
+
+    An empty text means today or yesterday. Without a year, go back far enough to find a 29 February.
+    """
     if not day:
         return [today, today - timedelta(days=1)]
     if day in _DAYS_FROM_TODAY:
@@ -193,24 +226,30 @@ def _days_of(day: str, today: date) -> list[date]:
     month_number = _MONTHS.index(month) + 1 if month.isalpha() else int(month)
     years = [int(year[0])] if year else range(today.year, today.year - _YEARS_BETWEEN_LEAP_DAYS - 1, -1)
     days = []
-    for candidate in years:
-        with suppress(ValueError):
-            days.append(date(candidate, month_number, int(day_of_month)))
+    for candidate_year in years:
+        with suppress(ValueError):  # that year has no such day
+            days.append(date(candidate_year, month_number, int(day_of_month)))
     return days
 
 
 def _zone_of(name: str) -> timezone | None:
-    """Return the zone of a name or an offset; ``None`` for the local one. Names such as IST fit several zones."""
+    """Return the zone of a name or an offset; ``None`` for the local one. Raises ``TimeError``.
+
+    An abbreviation such as IST fits several zones, so only those of this machine's zone are accepted.
+    """
     name = name.upper()
     if name in {"Z", "UTC", "GMT"}:
         return UTC
     if name == "LOCAL":
         return None
     if offset := _OFFSET.fullmatch(name):
-        shift = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
-        return timezone(-shift if offset[1] == "-" else shift)
+        sign, hours, minutes = offset.groups()
+        shift = timedelta(hours=int(hours), minutes=int(minutes or 0))
+        return timezone(-shift if sign == "-" else shift)
     if name in time.tzname:
-        return timezone(timedelta(seconds=-(time.timezone if name == time.tzname[0] else time.altzone)))
+        standard_name, _ = time.tzname
+        seconds_west_of_utc = time.timezone if name == standard_name else time.altzone
+        return timezone(timedelta(seconds=-seconds_west_of_utc))
     if name in {"AM", "PM"}:
         raise TimeError("Use the 24-hour clock")
     raise TimeError(f"{name} is not the zone of this machine. Use UTC, or an offset such as +01:00")

@@ -34,28 +34,35 @@ def named_files(config: Map) -> dict[str, str]:
         value = block.get(setting) if isinstance(block, Map) else None
         if isinstance(value, Scalar) and isinstance(value.value, str) and value.value:
             paths[setting] = value.value
-    return paths if CERTIFICATE in paths and KEY in paths and paths[CERTIFICATE] != paths[KEY] else {}
+    are_two_files = CERTIFICATE in paths and KEY in paths and paths[CERTIFICATE] != paths[KEY]
+    return paths if are_two_files else {}
 
 
 def parse_tls_files(config: Map, files: Mapping[str, RawFile]) -> TlsFiles:
-    """Parse the ``named_files`` of a nats.config."""
-    certificate = files[CERTIFICATE]
-    key = files[KEY]
-    authority = files.get(AUTHORITY)
-    content = None
+    """Parse the certificate, the key and the CA file of a tls block, and judge whether each is intact.
+
+    ``files`` has the content of the ``named_files`` of the nats.config, by setting. The CA file is optional.
+    """
+    certificate_file = files[CERTIFICATE]
+    key_file = files[KEY]
+    ca_file = files.get(AUTHORITY)
+    certificate = None
     flaw = None
-    if isinstance(certificate.content, bytes):
-        with suppress(FormatError):
-            content = parse_pem(certificate.content, certificate.path)
-        if content is not None and isinstance(key.content, bytes):
-            flaw = pair_flaw(certificate.content, key.content)
-    signers = (*_signers(certificate)[:1], *content.chain.signers) if content and content.chain else ()
+    if isinstance(certificate_file.content, bytes):
+        with suppress(FormatError):  # the certificate stays None, and is reported as damaged
+            certificate = parse_pem(certificate_file.content, certificate_file.path)
+        if certificate is not None and isinstance(key_file.content, bytes):
+            flaw = pair_flaw(certificate_file.content, key_file.content)
+    # the server's own certificate, then the CAs above it
+    chain = (*_signers(certificate_file)[:1], *certificate.chain.signers) if certificate and certificate.chain else ()
+    ca_path = ca_file.path if ca_file else ""
     return TlsFiles(
-        certificate=_judged(certificate, is_intact=content is not None),
-        key=_judged(key, is_intact=flaw in {None, MISMATCH}),
-        authority=_judged(authority, is_intact=has_certificate(authority.content)) if authority else None,
-        content=content,
-        trust=RouteTrust(certificate.path, signers, authority.path if authority else "", _signers(authority)),
+        certificate=_file_with_condition(certificate_file, is_intact=certificate is not None),
+        # the key of another certificate is not damaged
+        key=_file_with_condition(key_file, is_intact=flaw in {None, MISMATCH}),
+        authority=_file_with_condition(ca_file, is_intact=has_certificate(ca_file.content)) if ca_file else None,
+        content=certificate,
+        trust=RouteTrust(certificate_file.path, chain, ca_path, _signers(ca_file)),
         is_mismatched=flaw == MISMATCH,
         is_for_routes=_is_verified_on_routes(config),
     )
@@ -66,7 +73,7 @@ def has_certificate(content: bytes | Condition) -> bool:
     return isinstance(content, bytes) and b"-----END CERTIFICATE-----" in content
 
 
-def _judged(file: RawFile, *, is_intact: bool) -> TlsFile:
+def _file_with_condition(file: RawFile, *, is_intact: bool) -> TlsFile:
     if isinstance(file.content, Condition):
         return TlsFile(file.path, file.content, file.is_denied)
     return TlsFile(file.path, Condition.INTACT if is_intact else Condition.DAMAGED, file.is_denied)

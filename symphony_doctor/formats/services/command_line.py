@@ -55,6 +55,7 @@ def overriding_options(words: Sequence[str]) -> Iterator[tuple[str, str, str]]:
 
 
 def _options(words: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield each option of a command line with its value, which follows an equals sign or is the next word."""
     for word, following in pairwise((*words[1:], "")):
         option, equals, value = word.partition("=")
         if option.startswith("-") and (equals or not following.startswith("-")):

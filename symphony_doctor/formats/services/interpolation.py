@@ -10,7 +10,7 @@ from typing import Final
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.formats.secrets.harmless import is_variable_name
 
-_LONGEST: Final = 16 * 1024
+_MAX_LINE_CHARACTERS: Final = 16 * 1024
 """Maximum characters of a line. Longer lines are ignored."""
 
 _PAIR: Final = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*):\s+(.*)", re.DOTALL)
@@ -26,11 +26,16 @@ def templates_of(text: str) -> dict[str, str]:
 
     Variables in single quotes are not expanded. ``NAME: value`` is accepted. A name alone keeps the value of the shell.
     """
-    found = {}
+    templates = {}
     for name, value, written in _bindings(text, colons=True):
-        is_literal = written.partition("=")[2].lstrip().startswith("'")
-        found[name] = f"${{{name}}}" if value is None else value.replace("$", "$$") if is_literal else value
-    return found
+        _, _, written_value = written.partition("=")
+        if value is None:
+            templates[name] = f"${{{name}}}"
+        elif written_value.lstrip().startswith("'"):
+            templates[name] = value.replace("$", "$$")
+        else:
+            templates[name] = value
+    return templates
 
 
 def raw_templates_of(text: str) -> dict[str, str]:
@@ -40,22 +45,25 @@ def raw_templates_of(text: str) -> dict[str, str]:
 
 
 def _bindings(text: str, *, colons: bool = False) -> Iterator[tuple[str, str | None, str]]:
-    """Yield each name with its value and the lines that set it."""
+    """Yield each name of an environment file with its value and the lines that set it.
+
+    The value is ``None`` for a name alone. With ``colons``, accept ``NAME: value`` too.
+    """
     from dotenv.parser import parse_stream  # noqa: PLC0415 - only where there is such a file: start-up time
 
     # the library takes quadratic time for a line that has only blanks
-    lines = (line for line in text.splitlines(keepends=True) if len(line) <= _LONGEST)
-    for each in parse_stream(io.StringIO("".join(lines))):
-        if each.key is not None:
-            yield each.key, each.value, each.original.string
-        elif colons and each.error and (pair := _PAIR.match(each.original.string)):
+    lines = (line for line in text.splitlines(keepends=True) if len(line) <= _MAX_LINE_CHARACTERS)
+    for binding in parse_stream(io.StringIO("".join(lines))):
+        if binding.key is not None:
+            yield binding.key, binding.value, binding.original.string
+        elif colons and binding.error and (pair := _PAIR.match(binding.original.string)):
             yield from _bindings(f"{pair[1]}={pair[2]}")
 
 
 _NAME = lazy_pattern(r"[A-Za-z_][A-Za-z0-9_]*")
 _SIMPLE = lazy_pattern(r"\$\$|\$(?:([A-Za-z_][A-Za-z0-9_]*)|\{([A-Za-z_][A-Za-z0-9_]*)(:?[-?][^{}]*)?\})")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
-_DEEPEST = 16
+_MAX_DEPTH = 16
 """Maximum nesting of default values."""
 
 
@@ -65,91 +73,104 @@ def interpolate(text: str, variables: Mapping[str, str], *, depth: int = 0, all_
     Raises ``ValueError`` for invalid syntax, and for ``${VAR:?}`` if VAR is unset. With ``all_set``, it does so for
     every unset variable without a default.
     """
-    if depth > _DEEPEST:
+    if depth > _MAX_DEPTH:
         raise ValueError("variables are nested too deeply")
     parts = []
-    at = 0
-    while (dollar := text.find("$", at)) >= 0:
-        parts.append(text[at:dollar])
+    offset = 0
+    while (dollar := text.find("$", offset)) >= 0:
+        parts.append(text[offset:dollar])
         following = text[dollar + 1 : dollar + 2]
         name = _NAME.match(text, dollar + 1)
         if following == "$":
             parts.append("$")
-            at = dollar + 2
+            offset = dollar + 2
         elif following == "{":
-            end = _closing(text, dollar + 2)
-            parts.append(_expanded(text[dollar + 2 : end], variables, depth, all_set=all_set))
-            at = end + 1
+            end = _closing_brace(text, dollar + 2)
+            inside_braces = text[dollar + 2 : end]
+            parts.append(_expand_braces(inside_braces, variables, depth, all_set=all_set))
+            offset = end + 1
         elif name is not None:
             if all_set and name[0] not in variables:
-                raise ValueError(f"the variable{_shown(name[0])} is not set")
+                raise ValueError(f"the variable{_name_for_error(name[0])} is not set")
             parts.append(variables.get(name[0], ""))
-            at = name.end()
+            offset = name.end()
         else:
             raise ValueError("a dollar sign without a variable (use $NAME, ${NAME} or $$)")
-    return "".join([*parts, text[at:]])
+    return "".join([*parts, text[offset:]])
 
 
-def _closing(text: str, start: int) -> int:
+def _closing_brace(text: str, start: int) -> int:
     """Return the offset of the brace that closes a variable opened before ``start``. Skip nested variables."""
     depth = 1
-    at = start
-    while at < len(text):
-        if text.startswith("${", at):
+    offset = start
+    while offset < len(text):
+        if text.startswith("${", offset):
             depth += 1
-            at += 1
-        elif text[at] == "}":
+            offset += 1
+        elif text[offset] == "}":
             depth -= 1
             if depth == 0:
-                return at
-        at += 1
+                return offset
+        offset += 1
     raise ValueError("a variable without a closing brace")
 
 
-def _expanded(inner: str, variables: Mapping[str, str], depth: int, *, all_set: bool) -> str:
-    name = _NAME.match(inner)
-    if name is None:
+def _expand_braces(inner: str, variables: Mapping[str, str], depth: int, *, all_set: bool) -> str:
+    """Return the value of ``${inner}``, where ``inner`` is a name with an optional operator and its operand.
+
+    As in a shell, ``NAME-x`` gives x if the variable is unset, ``NAME+x`` gives x only if it is set, and ``NAME?x``
+    raises ``ValueError`` if it is unset. After a colon, as in ``NAME:-x``, an empty variable counts as unset.
+    With ``all_set``, an unset variable without an operator raises too.
+    """
+    name_match = _NAME.match(inner)
+    if name_match is None:
         raise ValueError("a variable without a name (use ${NAME})")
-    rest = inner[name.end() :]
-    operator = next((each for each in _OPERATORS if rest.startswith(each)), "")
-    if rest and not operator:
-        raise ValueError(f"the variable{_shown(name[0])} without :-, :? or :+ after its name")
-    value = variables.get(name[0])
-    is_set = value is not None and (value != "" or not operator.startswith(":"))
-    word = rest[len(operator) :]
+    name = name_match[0]
+    rest = inner[name_match.end() :]
+    value = variables.get(name)
+    if not rest:
+        if all_set and value is None:
+            raise ValueError(f"the variable{_name_for_error(name)} is not set")
+        return value or ""
+    operator = next((candidate for candidate in _OPERATORS if rest.startswith(candidate)), "")
+    if not operator:
+        raise ValueError(f"the variable{_name_for_error(name)} without :-, :? or :+ after its name")
+    operand = rest[len(operator) :]
+    is_set = bool(value) if operator.startswith(":") else value is not None
     if operator.endswith("+"):
-        return interpolate(word, variables, depth=depth + 1, all_set=all_set) if is_set else ""
-    if all_set and not operator and value is None:
-        raise ValueError(f"the variable{_shown(name[0])} is not set")
-    if is_set or not operator:
+        return interpolate(operand, variables, depth=depth + 1, all_set=all_set) if is_set else ""
+    if is_set:
         return value or ""
     if operator.endswith("?"):
-        raise ValueError(f"the variable{_shown(name[0])}, which is required but not set")
-    return interpolate(word, variables, depth=depth + 1, all_set=all_set)
+        raise ValueError(f"the variable{_name_for_error(name)}, which is required but not set")
+    return interpolate(operand, variables, depth=depth + 1, all_set=all_set)
 
 
 def values_of(templates: Mapping[str, str], variables: Mapping[str, str]) -> dict[str, str]:
     """Return ``variables`` and the interpolated templates. ``variables`` take precedence."""
-    found = dict(variables)
+    values = dict(variables)
     for name, template in templates.items():
         try:
-            found.setdefault(name, interpolate(template, found))
+            values.setdefault(name, interpolate(template, values))
         except ValueError:
-            found.setdefault(name, template)
-    return found
+            values.setdefault(name, template)
+    return values
 
 
 def with_values(text: str, variables: Mapping[str, str]) -> str:
     """Replace the given variables in a text, and leave all others unchanged."""
 
-    def value(match: re.Match[str]) -> str:
-        known = variables.get(match[1] or match[2] or "")
-        is_used = known or (known == "" and ":" not in (match[3] or ""))
-        return known.replace("$", "$$") if known is not None and is_used else match[0]
+    def replacement(match: re.Match[str]) -> str:
+        bare_name, braced_name, operator_with_operand = match.groups("")
+        value = variables.get(bare_name or braced_name)
+        # after a colon, an empty variable counts as unset
+        if value is None or (value == "" and ":" in operator_with_operand):
+            return match[0]
+        return value.replace("$", "$$")  # the text is interpolated again later
 
-    return _SIMPLE.sub(value, text)
+    return _SIMPLE.sub(replacement, text)
 
 
-def _shown(name: str) -> str:
+def _name_for_error(name: str) -> str:
     """Return a variable's name for an error message; empty if it could be part of a password."""
     return f" {name}" if is_variable_name(name) else ""

@@ -30,9 +30,9 @@ T = TypeVar("T")
 _AFFINITY = re.compile(r"affinity|stick[yi]|persistence|hash-by")
 _REFERENCE = re.compile(r"\$\$|\$\(([^()$]+)\)")
 _URL_PATH = re.compile(r"(?:localhost|127\.0\.0\.1)(?::\d+)?(/[\w/?=&.-]*)")
-_LONGEST_VALUE = 128 * 1024
+_MAX_VALUE_CHARACTERS = 128 * 1024
 """Characters of an environment variable that Linux accepts."""
-_HELPER = {"app.kubernetes.io/managed-by": "symphony-doctor"}
+_HELPER_LABELS = {"app.kubernetes.io/managed-by": "symphony-doctor"}
 _REPAIR_SECONDS = 86_400
 _DEBUG_SECONDS = 900
 """Lifetime of a debug pod, in case the doctor is killed before it can delete the pod."""
@@ -253,9 +253,12 @@ class PodStatus(ApiObject, frozen=True):
     @property
     def obstacle(self) -> str:
         """Return why no container is started, as ``kubectl get pods`` names it."""
-        waiting = (each.state.waiting.reason for each in self.init_container_statuses if each.state.waiting)
-        unscheduled = next((each.reason for each in self.conditions if each.reason == "Unschedulable"), "")
-        return next((f"Init:{each}" for each in waiting if each not in _STARTING), unscheduled)
+        init_reasons = (status.state.waiting.reason for status in self.init_container_statuses if status.state.waiting)
+        for reason in init_reasons:
+            if reason not in _STARTING:
+                return f"Init:{reason}"
+        is_unschedulable = any(condition.reason == "Unschedulable" for condition in self.conditions)
+        return "Unschedulable" if is_unschedulable else ""
 
 
 class PodObject(ApiObject, frozen=True):
@@ -273,107 +276,136 @@ class PodObject(ApiObject, frozen=True):
     @property
     def workload(self) -> str:
         """Return the kind and the name of the pod's owner; empty if it has none."""
-        return next((f"{each.kind} {each.name}" for each in self.metadata.owner_references), "")
+        return next((f"{owner.kind} {owner.name}" for owner in self.metadata.owner_references), "")
 
     @property
     def is_helper(self) -> bool:
         """Tell whether it only gives access to the files of another pod."""
-        return _has(self.metadata.labels, _HELPER)
+        return _has_labels(self.metadata.labels, _HELPER_LABELS)
 
     def environment_of(self, container: ContainerSpec, read: ReadValues = lambda _kind, _name: {}) -> dict[str, str]:
-        """Return the environment variables of a container whose values are known."""
-        fields = {
+        """Return the environment variables of a container whose values are known.
+
+        ``read`` returns the values of a ConfigMap or a Secret. As in Kubernetes, ``env`` overrides ``envFrom``.
+        """
+        environment = {} if self.spec.host_network else {"HOSTNAME": self.spec.hostname or self.metadata.name}
+        for source in container.env_from:
+            for kind, reference in (("configMap", source.config_map_ref), ("secret", source.secret_ref)):
+                if reference:
+                    environment |= {source.prefix + key: text for key, text in read(kind, reference.name).items()}
+        for variable in container.env:
+            value = self._value_of(variable, environment, read)
+            # an earlier value is overridden even if the new one is unknown
+            environment.pop(variable.name, None)
+            if value is not None:
+                environment[variable.name] = value
+        return environment
+
+    def _value_of(self, variable: Variable, earlier_variables: Mapping[str, str], read: ReadValues) -> str | None:
+        """Return the value of an entry of ``env``; ``None`` if it is unknown.
+
+        It is a key of a ConfigMap or a Secret, a field of the pod, or a text that can refer to earlier variables.
+        """
+        source = variable.value_from
+        if source is None:
+            return _expand_references(variable.value or "", earlier_variables)
+        if reference := source.config_map_key_ref or source.secret_key_ref:
+            kind = "secret" if source.secret_key_ref else "configMap"
+            return read(kind, reference.name).get(reference.key)
+        if source.field_ref is None:
+            return None
+        pod_fields = {
             "metadata.name": self.metadata.name,
             "metadata.namespace": self.metadata.namespace,
             "spec.nodeName": self.spec.node_name,
             "status.podIP": self.status.pod_ip,
             **{f"metadata.labels['{name}']": value for name, value in self.metadata.labels.items()},
         }
-        found = {} if self.spec.host_network else {"HOSTNAME": self.spec.hostname or self.metadata.name}
-        for whole in container.env_from:
-            for kind, named in (("configMap", whole.config_map_ref), ("secret", whole.secret_ref)):
-                found |= {whole.prefix + key: text for key, text in read(kind, named.name).items()} if named else {}
-        for each in container.env:
-            source = each.value_from
-            if source is None:
-                value = _expanded(each.value or "", found)
-            elif named := source.config_map_key_ref or source.secret_key_ref:
-                value = read("secret" if source.secret_key_ref else "configMap", named.name).get(named.key)
-            else:
-                value = fields.get(source.field_ref.field_path) if source.field_ref else None
-            found.pop(each.name, None)
-            if value is not None:
-                found[each.name] = value
-        return found
+        return pod_fields.get(source.field_ref.field_path)
 
     def files_manifest(self, container: ContainerSpec) -> str:
         """Return JSON of an idle pod with the machine, user and data volumes of a container; empty without any."""
-        volumes = [each for each in self.spec.volumes if DATA_VOLUMES & each.keys()]
+        volumes = [volume for volume in self.spec.volumes if DATA_VOLUMES & volume.keys()]
         spec = self._idle_spec(container, container.image.removesuffix(STOPPED), volumes, is_read_only=False)
-        return msgspec.json.encode({"metadata": {"labels": _HELPER}, "spec": spec}).decode() if spec else ""
+        return msgspec.json.encode({"metadata": {"labels": _HELPER_LABELS}, "spec": spec}).decode() if spec else ""
 
     def debug_manifest(self, container: ContainerSpec, image: str) -> str:
         """Return JSON of a short-lived pod that can only read the volumes of a container; empty without any."""
-        volumes = [_read_only(each) for each in self.spec.volumes if READABLE_VOLUMES & each.keys()]
+        volumes = [_read_only(volume) for volume in self.spec.volumes if READABLE_VOLUMES & volume.keys()]
         spec = self._idle_spec(container, image, volumes, is_read_only=True)
         if not spec:
             return ""
         spec |= {"restartPolicy": "Never", "automountServiceAccountToken": False}
-        spec |= _filled(activeDeadlineSeconds=_DEBUG_SECONDS, imagePullSecrets=self.spec.image_pull_secrets)
+        spec |= _without_empty(activeDeadlineSeconds=_DEBUG_SECONDS, imagePullSecrets=self.spec.image_pull_secrets)
         # it ends with its owner, so it cannot keep a volume from a new pod on another machine
         owner = {"apiVersion": "v1", "kind": "Pod", "name": self.metadata.name, "uid": self.metadata.uid}
-        return msgspec.json.encode({"metadata": {"labels": _HELPER, "ownerReferences": [owner]}, "spec": spec}).decode()
+        return msgspec.json.encode(
+            {"metadata": {"labels": _HELPER_LABELS, "ownerReferences": [owner]}, "spec": spec}
+        ).decode()
 
     def _idle_spec(
         self, container: ContainerSpec, image: str, volumes: list[dict[str, object]], *, is_read_only: bool
     ) -> dict[str, object]:
-        variables = self.environment_of(container)
-        mounts = []
-        for each in container.volume_mounts:
-            if any(each.name == volume.get("name") for volume in volumes):
-                below = each.sub_path or _expanded(each.sub_path_expr, variables)
-                if below is None:
-                    return {}
-                mounts.append(_filled(name=each.name, mountPath=each.mount_path, subPath=below, readOnly=is_read_only))
-        idle = _filled(
+        """Return the spec of a pod that only sleeps, and so gives the doctor access to the files of a container.
+
+        It runs on the same machine and as the same user, and mounts ``volumes`` where the container does. The spec is
+        empty if the container mounts none of them, or if a path depends on an unknown variable.
+        """
+        mounts = self._mounts_of(container, volumes, is_read_only=is_read_only)
+        if not mounts:
+            return {}
+        lifetime_seconds = _DEBUG_SECONDS if is_read_only else _REPAIR_SECONDS
+        idle_container = _without_empty(
             name="files",
             image=image,
             imagePullPolicy="IfNotPresent",
-            command=["sleep", str(_DEBUG_SECONDS if is_read_only else _REPAIR_SECONDS)],
+            command=["sleep", str(lifetime_seconds)],
             volumeMounts=mounts,
             securityContext=container.security_context,
         )
-        spec = _filled(
+        mounted_names = [mount.get("name") for mount in mounts]
+        return _without_empty(
             nodeName=self.spec.node_name,
             terminationGracePeriodSeconds=1,
             securityContext=self.spec.security_context,
-            containers=[idle],
-            volumes=[each for each in volumes if any(mount.get("name") == each.get("name") for mount in mounts)],
+            containers=[idle_container],
+            volumes=[volume for volume in volumes if volume.get("name") in mounted_names],
         )
-        return spec if mounts else {}
+
+    def _mounts_of(
+        self, container: ContainerSpec, volumes: list[dict[str, object]], *, is_read_only: bool
+    ) -> list[dict[str, object]]:
+        """Return ``volumeMounts`` that repeat how a container mounts these volumes; none if a sub-path is unknown."""
+        variables = self.environment_of(container)
+        volume_names = [volume.get("name") for volume in volumes]
+        mounts = []
+        for mount in container.volume_mounts:
+            if mount.name not in volume_names:
+                continue
+            sub_path = mount.sub_path or _expand_references(mount.sub_path_expr, variables)
+            if sub_path is None:
+                return []
+            mounts.append(
+                _without_empty(name=mount.name, mountPath=mount.mount_path, subPath=sub_path, readOnly=is_read_only)
+            )
+        return mounts
 
     def status_of(self, container: str) -> ContainerStatus:
         """Return the state of a container; the empty one before it was made."""
-        found = (each for each in self.status.container_statuses if each.name == container)
-        return next(found, ContainerStatus(container))
+        matching = (status for status in self.status.container_statuses if status.name == container)
+        return next(matching, ContainerStatus(container))
 
     def described(self, container: ContainerSpec, deleted_claims: Collection[str] = ()) -> Pod:
-        """Convert to the model's ``Pod``. ``container`` is the one that runs the node."""
-        volumes = {str(each.get("name")): each for each in self.spec.volumes}
-        mounts = []
-        for mount in container.volume_mounts:
-            sub_path = mount.sub_path or _expanded(mount.sub_path_expr, self.environment_of(container)) or ""
-            placed = VolumeMount(mount.name, mount.mount_path, sub_path)
-            mounts.append(_described_mount(placed, volumes.get(mount.name, {}), deleted_claims))
+        """Convert this object to the model's ``Pod``.
+
+        ``container`` is the one that runs the node. ``deleted_claims`` are the names of deleted volume claims.
+        """
+        mounts = self._described_mounts(container, deleted_claims)
         status = self.status_of(container.name)
-        ended = status.state.terminated or status.last_state.terminated
-        # between two restarts, the kubelet reports the container as terminated for a while
-        halted = status.state.waiting or status.state.terminated
-        waiting = halted.reason if halted is not None else ""
+        last_termination = status.state.terminated or status.last_state.terminated
         readiness = self.status.readiness
         is_ready = readiness.status == "True"
-        changed_at = seconds_of(readiness.last_transition_time or self.metadata.creation_timestamp)
-        obstacle = self.status.obstacle if status.state.running is None else ""
+        readiness_changed_at = seconds_of(readiness.last_transition_time or self.metadata.creation_timestamp)
         return Pod(
             namespace=self.metadata.namespace,
             name=self.metadata.name,
@@ -381,36 +413,57 @@ class PodObject(ApiObject, frozen=True):
             workload=self.workload,
             machine=self.spec.node_name,
             restarts=status.restart_count,
-            waiting=obstacle or ("" if waiting in _STARTING else waiting),
-            last_exit=ended.described if ended is not None else None,
+            waiting=self._waiting_reason(status),
+            last_exit=last_termination.described if last_termination is not None else None,
             memory_limit=container.memory_limit,
-            mounts=tuple(mounts),
+            mounts=mounts,
             liveness=container.liveness,
             ready_probe=next((probe for probe in container.ready_probes if probe.needs_quorum), None),
+            # the doctor stops a pod by appending a suffix to the name of its image
             image=container.image.removesuffix(STOPPED),
             is_stopped=container.image.endswith(STOPPED),
             files_manifest=self.files_manifest(container),
             is_terminating=self.metadata.deletion_timestamp is not None,
             is_ready=is_ready,
-            unready_since=None if is_ready else changed_at,
+            unready_since=None if is_ready else readiness_changed_at,
         )
+
+    def _described_mounts(self, container: ContainerSpec, deleted_claims: Collection[str]) -> tuple[PodMount, ...]:
+        """Convert the mounts of a container to the model's ``PodMount``, with the variables in their paths replaced."""
+        volumes = {str(volume.get("name")): volume for volume in self.spec.volumes}
+        mounts = []
+        for mount in container.volume_mounts:
+            sub_path = mount.sub_path or _expand_references(mount.sub_path_expr, self.environment_of(container)) or ""
+            resolved_mount = VolumeMount(mount.name, mount.mount_path, sub_path)
+            mounts.append(_described_mount(resolved_mount, volumes.get(mount.name, {}), deleted_claims))
+        return tuple(mounts)
+
+    def _waiting_reason(self, status: ContainerStatus) -> str:
+        """Return why a container does not run, such as ``CrashLoopBackOff``; empty if it runs or is being created."""
+        if status.state.running is None and (reason_of_pod := self.status.obstacle):
+            return reason_of_pod
+        # between two restarts, the kubelet reports the container as terminated for a while
+        halted = status.state.waiting or status.state.terminated
+        if halted is None or halted.reason in _STARTING:
+            return ""
+        return halted.reason
 
 
 def _described_mount(mount: VolumeMount, volume: Mapping[str, object], deleted_claims: Collection[str]) -> PodMount:
-    """Convert to the model's ``PodMount``. A volume whose claim was deleted does not outlast the pod."""
+    """Convert a mount and its volume to the model's ``PodMount``.
+
+    A volume whose claim was deleted is not persistent: it does not outlast the pod.
+    """
+    # besides its name, a volume has one key, which is its kind
     kind = next((key for key in volume if key != "name"), "")
     source = volume.get(kind)
     fields = source if isinstance(source, dict) else {}
     claim = str(fields.get("claimName", ""))
     deleted_claim = claim if claim in deleted_claims else ""
-    return PodMount(
-        mount.mount_path,
-        kind,
-        _object_name(volume) or mount.name,
-        is_persistent(kind) and not deleted_claim,
-        keys=_renamed_keys(mount, fields.get("items")) if kind in {"configMap", "secret"} else (),
-        deleted_claim=deleted_claim,
-    )
+    outlasts_pod = is_persistent(kind) and not deleted_claim
+    name = _object_name(volume) or mount.name
+    keys = _renamed_keys(mount, fields.get("items")) if kind in {"configMap", "secret"} else ()
+    return PodMount(mount.mount_path, kind, name, outlasts_pod, keys=keys, deleted_claim=deleted_claim)
 
 
 def _renamed_keys(mount: VolumeMount, items: object) -> tuple[tuple[str, str], ...]:
@@ -428,16 +481,19 @@ def _read_only(volume: dict[str, object]) -> dict[str, object]:
     return volume | {"persistentVolumeClaim": claim | {"readOnly": True}} if isinstance(claim, dict) else volume
 
 
-def _filled(**fields: object) -> dict[str, object]:
+def _without_empty(**fields: object) -> dict[str, object]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _expanded(text: str, variables: Mapping[str, str]) -> str | None:
+def _expand_references(text: str, variables: Mapping[str, str]) -> str | None:
     """Replace each ``$(NAME)`` as the kubelet does; return ``None`` if a variable is unknown."""
     names = [name for name in _REFERENCE.findall(text) if name]
-    if any(name not in variables for name in names) or sum(len(variables[name]) for name in names) > _LONGEST_VALUE:
+    if (
+        any(name not in variables for name in names)
+        or sum(len(variables[name]) for name in names) > _MAX_VALUE_CHARACTERS
+    ):
         return None
-    return _REFERENCE.sub(lambda found: variables[found[1]] if found[1] else "$", text)
+    return _REFERENCE.sub(lambda match: variables[match[1]] if match[1] else "$", text)
 
 
 def _object_name(volume: Mapping[str, object]) -> str:
@@ -457,7 +513,9 @@ class Selector(ApiObject, frozen=True):
 
     def selects(self, labels: dict[str, str]) -> bool:
         """Tell whether it selects a pod with these labels."""
-        return _has(labels, self.match_labels) and all(_fulfils(labels, each) for each in self.match_expressions)
+        return _has_labels(labels, self.match_labels) and all(
+            _fulfils(labels, expression) for expression in self.match_expressions
+        )
 
 
 class _BudgetSpec(ApiObject, frozen=True):
@@ -497,23 +555,29 @@ class ServiceObject(ApiObject, frozen=True):
 
     def selects(self, labels: dict[str, str]) -> bool:
         """Tell whether the Service selects a pod with these labels. Without a selector, it selects none."""
-        return bool(self.spec.selector) and _has(labels, self.spec.selector)
+        return bool(self.spec.selector) and _has_labels(labels, self.spec.selector)
 
     def targets(self, pod: PodObject) -> dict[str, int]:
-        """Return the ports of a pod, by the number and by the name of the Service's port."""
-        named = {port.name: port.container_port for each in pod.spec.containers for port in each.ports if port.name}
-        found: dict[str, int] = {}
-        for each in self.spec.ports:
-            target = each.target_port or each.port
-            if (port := target if isinstance(target, int) else named.get(target)) is not None:
-                found |= dict.fromkeys(filter(None, (str(each.port), each.name)), port)
-        return found
+        """Map the number and the name of each port of the Service to the port of a pod that it leads to."""
+        pod_ports_by_name: dict[str, int] = {}
+        for container in pod.spec.containers:
+            pod_ports_by_name |= {port.name: port.container_port for port in container.ports if port.name}
+        targets: dict[str, int] = {}
+        for service_port in self.spec.ports:
+            target = service_port.target_port or service_port.port
+            pod_port = target if isinstance(target, int) else pod_ports_by_name.get(target)
+            if pod_port is None:
+                continue  # the pod has no port of that name
+            targets[str(service_port.port)] = pod_port
+            if service_port.name:
+                targets[service_port.name] = pod_port
+        return targets
 
     def described(self, pod: PodObject) -> PodService:
         """Convert to the model's ``PodService``, with the target ports on a pod."""
-        known = tuple(dict.fromkeys(self.targets(pod).values()))
+        pod_ports = tuple(dict.fromkeys(self.targets(pod).values()))
         has_affinity = self.spec.session_affinity != "None" or self.metadata.has_affinity
-        return PodService(self.metadata.name, known, has_affinity)
+        return PodService(self.metadata.name, pod_ports, has_affinity)
 
     @property
     def is_headless(self) -> bool:
@@ -561,30 +625,36 @@ class IngressObject(ApiObject, frozen=True):
     @property
     def services(self) -> frozenset[str]:
         """Return the names of the Services that it leads to."""
-        return frozenset(each.name for each in self._backends)
+        return frozenset(backend.name for backend in self._backends)
 
     @property
     def _backends(self) -> tuple[_BackendService, ...]:
-        paths = (path.backend for rule in self.spec.rules for path in rule.http.paths)
-        return tuple(dict.fromkeys(each.service for each in (self.spec.default_backend, *paths)))
+        backends = [self.spec.default_backend]
+        for rule in self.spec.rules:
+            backends += [path.backend for path in rule.http.paths]
+        return tuple(dict.fromkeys(backend.service for backend in backends))
 
     def routes(self, service: ServiceObject, pod: PodObject) -> Iterator[IngressRoute]:
-        """Yield its rules that forward to a Service of a pod."""
+        """Yield the routes of this Ingress to a Service, each with the port at which it reaches the pod, if any."""
+        # each controller has its own prefix for its annotations
         options = {key.rpartition("/")[2]: value.lower() for key, value in self.metadata.annotations.items()}
-        targets = service.targets(pod)
-        for each in self._backends:
-            port = each.port.name or str(each.port.number)
+        pod_ports = service.targets(pod)
+        for backend in self._backends:
+            service_port = backend.port.name or str(backend.port.number)
             # with this name, the controller of AWS takes the target from an annotation
-            if each.name == service.metadata.name and port != "use-annotation":
-                yield IngressRoute(
-                    self.metadata.name,
-                    each.name,
-                    port,
-                    # ingress-nginx also accepts the number of the target port
-                    targets.get(port, each.port.number if each.port.number in targets.values() else None),
-                    uses_tls=options.get("backend-protocol") == "https",
-                    is_passthrough=options.get("ssl-passthrough") == "true",
-                )
+            if backend.name != service.metadata.name or service_port == "use-annotation":
+                continue
+            pod_port = pod_ports.get(service_port)
+            if pod_port is None and backend.port.number in pod_ports.values():
+                pod_port = backend.port.number  # ingress-nginx also accepts the number of the target port
+            yield IngressRoute(
+                self.metadata.name,
+                backend.name,
+                service_port,
+                pod_port,
+                uses_tls=options.get("backend-protocol") == "https",
+                is_passthrough=options.get("ssl-passthrough") == "true",
+            )
 
 
 class MachineObject(ApiObject, frozen=True):
@@ -639,21 +709,20 @@ class _List(ApiObject, frozen=True):
 def objects_of_kind(data: bytes, name: str, kind: type[T]) -> tuple[T, ...]:
     """Return the objects of one kind from a list of several kinds. Raises ``ValueError``."""
     items = map(bytes, parse_object(data, _List).items)
-    return tuple(parse_object(each, kind) for each in items if parse_object(each, _Kind).kind == name)
+    return tuple(parse_object(item, kind) for item in items if parse_object(item, _Kind).kind == name)
 
 
-def _has(labels: dict[str, str], wanted: dict[str, str]) -> bool:
+def _has_labels(labels: dict[str, str], wanted: dict[str, str]) -> bool:
     return wanted.items() <= labels.items()
 
 
 def _fulfils(labels: dict[str, str], expression: dict[str, object]) -> bool:
+    """Tell whether labels fulfil one of the ``matchExpressions`` of a selector. An unknown operator never matches."""
     key = str(expression.get("key"))
-    operator = expression.get("operator")
     values = expression.get("values")
-    is_in = labels.get(key) in (values if isinstance(values, list) else [])
-    return {"In": is_in, "NotIn": not is_in, "Exists": key in labels, "DoesNotExist": key not in labels}.get(
-        str(operator), False
-    )
+    is_in = isinstance(values, list) and labels.get(key) in values
+    by_operator = {"In": is_in, "NotIn": not is_in, "Exists": key in labels, "DoesNotExist": key not in labels}
+    return by_operator.get(str(expression.get("operator")), False)
 
 
 def seconds_of(text: str | None) -> float | None:

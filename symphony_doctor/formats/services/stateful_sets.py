@@ -127,11 +127,16 @@ class StatefulSetObject(ApiObject, frozen=True):
         revisions: Sequence[RevisionObject],
         services: Sequence[ServiceObject] | Missing,
     ) -> StatefulSet:
-        """Convert to the model's ``StatefulSet``, with the objects of its namespace. ``container`` runs the node."""
+        """Convert this object to the model's ``StatefulSet``.
+
+        ``container`` is the name of the container that runs the node. The pods, revisions and Services are all those
+        of
+        the namespace.
+        """
         settings = self.spec.template.container(container)
         history = [revision for revision in revisions if self.owns(revision.metadata)]
         history.sort(key=lambda revision: revision.revision, reverse=True)
-        limits = (revision.template.container(container).memory_limit for revision in history)
+        limits_newest_first = (revision.template.container(container).memory_limit for revision in history)
         return StatefulSet(
             namespace=self.metadata.namespace,
             name=self.metadata.name,
@@ -147,27 +152,31 @@ class StatefulSetObject(ApiObject, frozen=True):
             ready_probes=settings.ready_probes,
             liveness=settings.liveness,
             memory_limit=settings.memory_limit,
-            former_memory_limit=next((limit for limit in limits if limit != settings.memory_limit), ""),
+            former_memory_limit=next((limit for limit in limits_newest_first if limit != settings.memory_limit), ""),
             rollout=self._rollout(history),
         )
 
     def _governing_service(self, services: Sequence[ServiceObject] | Missing) -> Evidence[GoverningService]:
+        """Describe the Service in ``serviceName``, which gives the pods their DNS names.
+
+        The result is missing if the Services of the namespace could not be read.
+        """
         if isinstance(services, Missing):
             return services
         where = f"service {self.metadata.namespace}/{self.spec.service_name}"
-        for service in services:
-            if service.metadata.name == self.spec.service_name:
-                selects_pods = service.selects(self.spec.template.metadata.labels)
-                found = GoverningService(
-                    exists=True,
-                    is_headless=service.is_headless,
-                    selects_pods=selects_pods,
-                    publishes_unready_pods=service.spec.publish_not_ready_addresses,
-                )
-                return Seen(found, where)
-        return Seen(GoverningService(exists=False), where)
+        service = next((service for service in services if service.metadata.name == self.spec.service_name), None)
+        if service is None:
+            return Seen(GoverningService(exists=False), where)
+        governing_service = GoverningService(
+            exists=True,
+            is_headless=service.is_headless,
+            selects_pods=service.selects(self.spec.template.metadata.labels),
+            publishes_unready_pods=service.spec.publish_not_ready_addresses,
+        )
+        return Seen(governing_service, where)
 
     def _rollout(self, history: Sequence[RevisionObject]) -> Rollout | None:
+        """Describe the running update of the template; ``None`` if there is none, or a revision is unknown."""
         revisions = {revision.metadata.name: revision for revision in history}
         former = revisions.get(self.status.current_revision)
         present = revisions.get(self.status.update_revision)

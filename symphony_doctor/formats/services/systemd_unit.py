@@ -41,11 +41,17 @@ class Unit(Struct, frozen=True):
 
     def words(self, key: str) -> list[str]:
         """Return all values of a key, split as systemd does: quoted parts are one word."""
-        return [word for value in self.settings.get(key, ()) for word in split(value)]
+        words: list[str] = []
+        for value in self.settings.get(key, ()):
+            words += split(value)
+        return words
 
 
 def parse(texts: Iterable[str]) -> Unit:
-    """Parse a unit file, then its drop-ins. Ignore invalid lines, as systemd does."""
+    """Return the settings in [Service] of a unit file and its drop-ins, which come after it in ``texts``.
+
+    As in systemd, each assignment adds a value, an empty one resets the key, and an invalid line is ignored.
+    """
     settings: dict[str, list[str]] = {}
     for text in texts:
         section = ""
@@ -66,23 +72,26 @@ def parse(texts: Iterable[str]) -> Unit:
 
 def _lines(text: str) -> Iterable[str]:
     """Yield logical lines: join those that end in a backslash, and skip comments between them."""
-    pending = ""
+    continued = ""
     for raw in text.splitlines():
         line = raw.strip()
         if line.startswith(("#", ";")):
             continue
         if line.endswith("\\"):
-            pending += line[:-1] + " "
+            continued += line[:-1] + " "
             continue
-        if pending or line:
-            yield (pending + line).strip()
-        pending = ""
-    if pending:
-        yield pending.strip()
+        if continued or line:
+            yield (continued + line).strip()
+        continued = ""
+    if continued:
+        yield continued.strip()
 
 
 def command_of(line: str) -> list[str]:
-    """Return the program and the arguments that a line of ExecStart runs, also behind ``env`` or ``sh -c``."""
+    """Return the program and the arguments that a line of ExecStart runs, also behind ``env`` or ``sh -c``.
+
+    Of several commands in ``sh -c``, take the last.
+    """
     words = split(line)
     words[:1] = [word.lstrip(_PREFIXES) for word in words[:1]]
     if _SHELL.fullmatch(" ".join(words[:2])) and words[2:]:
