@@ -26,11 +26,14 @@ KEY_FILE: Final = Option(
     "--key", metavar="FILE", type=UserPath(), help="Private key of age or SSH that decrypts the identity."
 )
 
-_LARGEST_FILE: Final = 1024 * 1024
+_MAX_FILE_BYTES: Final = 1024 * 1024
 
 
 def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> Encryption | None:
-    """Return the encryption that the options of ``backup save`` select. Raises ``UsageError`` and ``InputError``."""
+    """Return the encryption that the options of ``backup save`` select; ``None`` if they select none.
+
+    Warn of a passphrase that the user could not type at a restore. Raises ``UsageError`` and ``InputError``.
+    """
     from symphony_doctor.backup.identity import Encryption
     from symphony_doctor.backup.passphrase import visible_passphrase
 
@@ -42,9 +45,10 @@ def encryption_of(recipients: tuple[str, ...], passphrase_file: Path | None) -> 
     passphrase = visible_passphrase(text)
     if not passphrase:
         raise InputError(f"--passphrase-file: {passphrase_file} is empty")
+    has_control_characters = re.search(r"[\x01-\x08\x0e-\x1f]", text)
     if "\n" in passphrase:
         print_notice("Warning: the passphrase has several lines, so you cannot type it. Keep its file.")
-    elif re.search(r"[\x01-\x08\x0e-\x1f]", text):
+    elif has_control_characters:
         print_notice(
             "Warning: the file of the passphrase has invisible control characters, such as colour codes. "
             "Test the passphrase that you type with `backup verify --ask-passphrase`.",
@@ -66,11 +70,15 @@ def secret_for(identity: SavedIdentity | None, key_file: Path | None, passphrase
 
 
 def _read_secret(path: Path, option: str) -> str:
-    """Read the file of an option, which can be a pipe. A mark of UTF-8 stays: earlier backups were saved with it."""
+    """Read a passphrase or a key from the file of an option, which can be a pipe. Raises ``InputError``.
+
+    Line ends become LF, and those at the end are removed. A byte order mark of UTF-8 stays, because earlier backups
+    were encrypted with it.
+    """
     try:
         with path.open("rb") as file:
-            content = file.read(_LARGEST_FILE + 1)
-        if len(content) > _LARGEST_FILE:
+            content = file.read(_MAX_FILE_BYTES + 1)
+        if len(content) > _MAX_FILE_BYTES:
             raise InputError(f"{option}: {path} is too large for a passphrase or a key")
         is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         text = content.decode("utf-16" if is_utf16 else "utf-8")

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from symphony_doctor.reports.json_v1 import ReportV1
 
 _LIMIT = 256 * 1024 * 1024
+"""Maximum bytes of a report."""
 
 
 def read_report(path: Path) -> ReportV1:
@@ -25,11 +26,11 @@ def read_report(path: Path) -> ReportV1:
 
     from symphony_doctor.reports.json_v1 import ReportV1
 
-    found = read_text(path, _LIMIT)
-    if isinstance(found, Missing):
-        raise InputError(f"{found.why}. Expected a report from `run --format json`")
+    text = read_text(path, _LIMIT)
+    if isinstance(text, Missing):
+        raise InputError(f"{text.why}. Expected a report from `run --format json`")
     try:
-        return msgspec.json.decode(found.value, type=ReportV1)
+        return msgspec.json.decode(text.value, type=ReportV1)
     except NOT_JSON as error:
         raise InputError(f"{path} is not a report of version 1 from `run --format json`: {error}") from None
 

@@ -19,6 +19,7 @@ class _Bash(BashComplete):
     """Completion that rejoins earlier arguments such as ``n1=./node1``, which bash splits at the equals sign."""
 
     def get_completion_args(self) -> tuple[list[str], str]:
+        """Return the complete arguments, with each ``NAME=VALUE`` in one piece, and the word that is being typed."""
         words, typed = super().get_completion_args()
         joined: list[str] = []
         for word in words:
@@ -37,7 +38,7 @@ def register() -> None:
     add_completion_class(_Bash)
 
 
-_PATIENCE = 1.0
+_TIMEOUT_SECONDS = 1.0
 """Timeout in seconds for reading the names of nodes. It is short, because the user waits at the prompt."""
 
 
@@ -91,7 +92,10 @@ def complete_file(_context: click.Context, _parameter: click.Parameter, typed: s
 
 
 def _node_names(options: dict[str, Any]) -> dict[str, str]:
-    """Return the names that a run would give the nodes, and the directory of each."""
+    """Return the name and the directory of each node on a command line, as a run would name them.
+
+    Read only local directories and bundles, because the user waits at the prompt. Skip an invalid ``--node``.
+    """
     import asyncio
     import shlex
 
@@ -100,16 +104,16 @@ def _node_names(options: dict[str, Any]) -> dict[str, str]:
     from symphony_doctor.workflows.diagnose import new_secrets
     from symphony_doctor.workflows.gather import observe
 
-    given: list[NodeDirectory] = []
+    directories: list[NodeDirectory] = []
     for text in options.get("nodes") or ():
         with suppress(DoctorError):
-            given += node_directories((text,))
+            directories += node_directories((text,))
     request = Request(
-        directories=tuple(each for each in given if each.host is None),
-        bundles=tuple(Path(each) for each in options.get("bundles") or ()),
+        directories=tuple(node for node in directories if node.host is None),
+        bundles=tuple(map(Path, options.get("bundles") or ())),
         network=False,
         read_logs=False,
-        seconds=_PATIENCE,
+        seconds=_TIMEOUT_SECONDS,
     )
     cluster = asyncio.run(observe(request, new_secrets()))
     # the shell inserts a completion unquoted, so omit names that need quotes

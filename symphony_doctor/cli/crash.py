@@ -10,6 +10,7 @@ import platform
 import re
 import traceback
 from collections.abc import Iterator, Sequence
+from itertools import product
 from pathlib import Path
 from secrets import token_bytes
 from types import CodeType, TracebackType
@@ -26,12 +27,12 @@ _QUOTED: Final = re.compile(r"""(?<!\w)['"].*['"]""", re.DOTALL)
 
 _PART: Final = re.compile(r"""'[^']*'|"[^"]*\"""")
 _CONFIGURATIONS: Final = ("symphony.config", "nats.config")
-_LONGEST: Final = 2000
+_MAX_MESSAGE_CHARACTERS: Final = 2000
 
 
 def traceback_of(error: BaseException, invocation: Invocation) -> str:
     """Return the tracebacks of an error and of its causes, without secrets."""
-    text = "".join(_paragraphs(error, invocation.registries, set()))
+    text = "".join(_traceback_paragraphs(error, invocation.registries, set()))
     # the empty registry masks by pattern, which also covers a crash before any secret was read
     for secrets in (*invocation.registries, Secrets(token_bytes(32))):
         text = secrets.redact(text)
@@ -71,7 +72,8 @@ def write_crash_log(
     is written below the directory of a node.
     """
     places = "".join(f"{code.co_filename}:{line}\n" for code, line in _places(error.__traceback__))
-    digest = hashlib.sha256(f"{type(error).__name__}\n{places}".encode()).hexdigest()
+    signature = f"{type(error).__name__}\n{places}"
+    digest = hashlib.sha256(signature.encode()).hexdigest()
     name = f"crash-{digest[:8]}.log"
     text = (
         f"symphony-doctor {__version__}, Python {platform.python_version()}, {platform.platform()}\n"
@@ -93,22 +95,28 @@ def write_crash_log(
 def _is_in_a_node(directory: Path) -> bool:
     """Tell whether a directory is inside a node's directory, which is often the home of the service user."""
     real = directory.resolve()
-    return any((each / name).exists() for each in (real, *real.parents) for name in _CONFIGURATIONS)
+    candidates = (folder / name for folder, name in product((real, *real.parents), _CONFIGURATIONS))
+    return any(file.exists() for file in candidates)
 
 
 def _without_values(arguments: Sequence[str]) -> str:
     """Return the command and the names of its options. Their values may be secret, and users share crash logs."""
-    command = next((each for each in arguments if re.fullmatch(r"[a-z][a-z-]{1,15}", each)), "")
-    options = [each.partition("=")[0] for each in arguments if re.match(r"--?[a-z][a-z-]*(=|$)", each)]
+    command = next((argument for argument in arguments if re.fullmatch(r"[a-z][a-z-]{1,15}", argument)), "")
+    options = [argument.partition("=")[0] for argument in arguments if re.match(r"--?[a-z][a-z-]*(=|$)", argument)]
     return " ".join(["symphony-doctor", command, *options]).strip()
 
 
-def _paragraphs(error: BaseException, registries: Sequence[Secrets], shown: set[int]) -> Iterator[str]:
-    """Yield the tracebacks as Python prints them, the cause first."""
-    shown.add(id(error))
-    earlier = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
-    if earlier is not None and id(earlier) not in shown:
-        yield from _paragraphs(earlier, registries, shown)
+def _traceback_paragraphs(error: BaseException, registries: Sequence[Secrets], shown_ids: set[int]) -> Iterator[str]:
+    """Yield the tracebacks as Python prints them: that of the cause, of the error, and of the members of a group.
+
+    The home directory is shown as ``~``, and the messages are masked. ``shown_ids`` collects the ids of the errors, so
+    that none is shown twice.
+    """
+    shown_ids.add(id(error))
+    context = None if error.__suppress_context__ else error.__context__
+    cause = error.__cause__ or context
+    if cause is not None and id(cause) not in shown_ids:
+        yield from _traceback_paragraphs(cause, registries, shown_ids)
         yield "\nThis error led to the next one:\n\n"
     yield "Traceback (most recent call last):\n"
     frames = "".join(traceback.format_tb(error.__traceback__))
@@ -116,28 +124,45 @@ def _paragraphs(error: BaseException, registries: Sequence[Secrets], shown: set[
     yield frames.replace(f'"{home}/', '"~/') if home else frames
     message = _message(error, registries)
     yield f"{type(error).__name__}: {message}\n" if message else f"{type(error).__name__}\n"
-    for inner in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
-        if id(inner) not in shown:
-            yield "\nOne of the errors of this group:\n\n"
-            yield from _paragraphs(inner, registries, shown)
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            if id(member) not in shown_ids:
+                yield "\nOne of the errors of this group:\n\n"
+                yield from _traceback_paragraphs(member, registries, shown_ids)
 
 
 def _message(error: BaseException, registries: Sequence[Secrets]) -> str:
-    """Return the message of an error. Quoted text is masked, unless it is a name or a constant of the code."""
+    """Return the message of an error without the values that the doctor read.
+
+    Quoted text is masked, unless it is a name or a constant of the code. If the rest contains a known secret, the whole
+    message is omitted.
+    """
     try:
-        text = str(error)[:_LONGEST]
+        text = str(error)[:_MAX_MESSAGE_CHARACTERS]
     except Exception:  # noqa: BLE001 - the __str__ of a third-party error can raise anything
         return ""
-    names = {*dir(builtins), "NoneType", str(getattr(error, "name", "")), type(getattr(error, "obj", None)).__name__}
-    names.update(name for code, _ in _places(error.__traceback__) for name in _names(code))
+    harmless_texts = _harmless_texts(error)
 
-    def is_harmless(quoted: str) -> bool:
-        return names.issuperset(part[1:-1] for part in _PART.findall(quoted))
+    def mask_unless_harmless(match: re.Match[str]) -> str:
+        quoted_texts = (part[1:-1] for part in _PART.findall(match[0]))
+        return match[0] if harmless_texts.issuperset(quoted_texts) else "'...'"
 
-    if any(secrets.is_in(_QUOTED.sub("", text)) for secrets in registries):
+    unquoted = _QUOTED.sub("", text)
+    if any(secrets.is_in(unquoted) for secrets in registries):
         # if the secret is an ordinary word of a known message, masking only that word would reveal it
         return "(message omitted: it contains a secret)"
-    return _QUOTED.sub(lambda match: match[0] if is_harmless(match[0]) else "'...'", text)
+    return _QUOTED.sub(mask_unless_harmless, text)
+
+
+def _harmless_texts(error: BaseException) -> set[str]:
+    """Return what an error's message may quote: built-in names, and the names and constants in its traceback."""
+    # an AttributeError quotes the missing name and the type of its object
+    missing_name = str(getattr(error, "name", ""))
+    object_type = type(getattr(error, "obj", None)).__name__
+    texts = {*dir(builtins), "NoneType", missing_name, object_type}
+    for code, _ in _places(error.__traceback__):
+        texts.update(_names_and_constants(code))
+    return texts
 
 
 def place_of(error: Exception) -> str:
@@ -150,6 +175,6 @@ def _places(place: TracebackType | None) -> list[tuple[CodeType, int]]:
     return [(frame.f_code, line) for frame, line in traceback.walk_tb(place)]
 
 
-def _names(code: CodeType) -> Iterator[str]:
+def _names_and_constants(code: CodeType) -> Iterator[str]:
     yield from (*code.co_names, *code.co_varnames, code.co_name)
-    yield from (each for each in code.co_consts if isinstance(each, str))
+    yield from (constant for constant in code.co_consts if isinstance(constant, str))

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, product
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -29,12 +29,15 @@ from symphony_doctor.sources.remote.host import SshHost, is_user_name
 from symphony_doctor.sources.slow_reads import SlowReads
 from symphony_doctor.terminal.prose import print_notice
 
+if TYPE_CHECKING:
+    from symphony_doctor.sources.discovery.peers import Peers
+
 ROOT = Path("/")
 
 _UNASKED_SECONDS: Final = 2.5
 """The time that hosts get to respond if the user has not asked for SSH. With the cleanup, it stays below 3 seconds."""
 
-_COLUMNS: Final = 80
+_MAX_LINE_CHARACTERS: Final = 80
 
 
 class UnaskedPeers(Struct, frozen=True):
@@ -48,37 +51,45 @@ class UnaskedPeers(Struct, frozen=True):
 def add_discovered(
     given: tuple[NodeDirectory, ...], *, local: bool, docker: str | None, kubernetes: str | None, offline: bool
 ) -> tuple[NodeDirectory, ...]:
-    """Return the given nodes and the discovered ones. Raises ``UsageError`` if a search finds none.
+    """Return the given nodes and those that ``--docker``, ``--kubernetes`` and ``--local`` find, and print the latter.
 
     If ``--docker`` and ``--local`` find the same directory, the first wins: it has the node's ports and mounts.
+    Raises ``UsageError`` if one of the searches finds no node.
     """
     nodes = list(given)
     for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
         if not search.found:
-            places = "".join(f"\n  {each}" for each in search.searched)
-            if option == "--kubernetes":
-                raise UsageError(_without_pods(kubernetes or "", places))
-            _offer_sudo(search.searched)
-            raise UsageError(
-                f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
-                f"--node DIR. Searched:{places}"
-            )
-        seen: set[str] = set()
+            _fail_without_nodes(option, search, namespace=kubernetes or "")
+        identities_in_search: set[str] = set()
         added: list[FoundNode] = []
-        for each in search.found:
-            if each.node.identity in seen:
-                print_notice(f"{option}: several services use {each.node.place}, which is read once")
-            seen.add(each.node.identity)
-            if all(node.identity != each.node.identity for node in nodes):
-                added.append(each)
-                nodes.append(_distinct_name(each.node, nodes))
-        print_found(added, UnaskedPeers(), f"{option}:")
+        for result in search.found:
+            node = result.node
+            if node.identity in identities_in_search:
+                print_notice(f"{option}: several services use {node.place}, which is read once")
+            identities_in_search.add(node.identity)
+            is_new = all(node.identity != other.identity for other in nodes)
+            if is_new:
+                added.append(result)
+                nodes.append(_distinct_name(node, nodes))
+        print_found(added, UnaskedPeers(), prefix=f"{option}:")
         for line in search.notices:
             print_notice(f"{option}: {line}")
     return tuple(nodes)
 
 
-def _without_pods(namespace: str, places: str) -> str:
+def _fail_without_nodes(option: str, search: Search, namespace: str) -> NoReturn:
+    """Raise ``UsageError`` for an option whose search has found no node. Offer sudo if root could see more."""
+    places = "".join(f"\n  {place}" for place in search.searched)
+    if option == "--kubernetes":
+        raise UsageError(_no_pods_message(namespace, places))
+    _offer_sudo(search.searched)
+    raise UsageError(
+        f"{option} found no node, that is, no directory with symphony.config or nats.config. Use "
+        f"--node DIR. Searched:{places}"
+    )
+
+
+def _no_pods_message(namespace: str, places: str) -> str:
     """Return the error of ``--kubernetes`` without a node. ``places`` lists the searches, one in each line."""
     from symphony_doctor.sources.kubernetes.discovery import kubectl_of
     from symphony_doctor.sources.kubernetes.without_pods import why_no_pods
@@ -89,84 +100,103 @@ def _without_pods(namespace: str, places: str) -> str:
     )
 
 
-def discover(wanted: LoginOptions, *, offline: bool, seconds: float) -> tuple[FoundNode, ...]:
+def discover(login_options: LoginOptions, *, offline: bool, seconds: float) -> tuple[FoundNode, ...]:
     """Find the nodes to diagnose if the command line names none.
 
     The first place with a node wins: the current directory, the nodes of this machine, the Compose project here.
     Return no node if credentials are given, and their context or NATS_URL names the servers of another cluster.
     """
-    searched: list[str] = []
-    for search in _places(offline=offline):
-        if search.found:
-            break
-        searched += search.searched
-    else:
-        for place in dict.fromkeys(each for each in searched if each.endswith(DENIED)):
-            print_notice(printable(f"Cannot look for a node in {place}"))
+    search = _first_successful_search(offline=offline)
+    if search is None:
         return ()
-    if wanted.is_any and (servers := log_in(wanted, os.environ, named=False).servers):
+    servers = log_in(login_options, os.environ, named=False).servers if login_options.is_any else ()
+    if servers:
         from symphony_doctor.sources.discovery.peers import is_any_of
 
-        if not run_interruptible(is_any_of(servers, (each.node for each in search.found), seconds)):
+        nodes = (result.node for result in search.found)
+        is_same_cluster = run_interruptible(is_any_of(servers, nodes, seconds))
+        if not is_same_cluster:
             return ()
-    found: list[FoundNode] = []
-    for each in search.found:
-        found.append(replace(each, node=_distinct_name(each.node, [other.node for other in found])))
-    return tuple(found)
+    results: list[FoundNode] = []
+    for result in search.found:
+        earlier_nodes = [earlier.node for earlier in results]
+        results.append(replace(result, node=_distinct_name(result.node, earlier_nodes)))
+    return tuple(results)
 
 
-def print_found(found: Sequence[FoundNode], peers: UnaskedPeers, prefix: str = "Found") -> None:
+def _first_successful_search(*, offline: bool) -> Search | None:
+    """Return the first default search that finds a node. If none does, print the places that denied access."""
+    searched_places: list[str] = []
+    for search in _default_searches(offline=offline):
+        if search.found:
+            return search
+        searched_places += search.searched
+    for place in dict.fromkeys(searched_places):
+        if place.endswith(DENIED):
+            print_notice(printable(f"Cannot look for a node in {place}"))
+    return None
+
+
+def print_found(results: Sequence[FoundNode], peers: UnaskedPeers, prefix: str = "Found") -> None:
     """Print one line with the nodes found, and the hosts that are read unasked. With ``-v``, add how each was found."""
-    if not found:
+    if not results:
         return
-    nodes = [each.node for each in found]
-    names = join_names(node.name or node.place for node in nodes)
-    # a single directory is named however long it is, because the doctor has chosen it
-    subjects = [f"node {_shown(nodes[0])}"] if len(nodes) == 1 else [f"nodes {names}", plural(len(nodes), "node")]
-    wordings = [
-        f"{prefix} {subject}{_ssh_clause(peers, has_names=has_names)}"
-        for subject, has_names in product(subjects, (True, False))
-    ]
-    lines = [next((line for line in wordings if len(line) <= _COLUMNS), wordings[-1])]
+    lines = [_summary_line([result.node for result in results], peers, prefix)]
     if is_verbose():
-        details = [f"{prefix} node {_shown(each.node)}: {each.why}" for each in found]
+        details = [f"{prefix} node {_node_text(result.node)}: {result.why}" for result in results]
         details += (f"{prefix} node {node.place}: a route names its host" for node in peers.nodes)
-        lines = [*lines, *details] if peers.nodes or peers.unread else details
+        # without an attempt at SSH, the summary would only repeat the details
+        has_tried_ssh = bool(peers.nodes or peers.unread)
+        lines = [*lines, *details] if has_tried_ssh else details
     for line in lines:
         print_notice(printable(line))
 
 
+def _summary_line(nodes: Sequence[NodeDirectory], peers: UnaskedPeers, prefix: str) -> str:
+    """Return the most detailed wording about the nodes found that fits a line. Counts replace names if necessary."""
+    if len(nodes) == 1:
+        # a single directory is named however long it is, because the doctor has chosen it
+        subjects = [f"node {_node_text(nodes[0])}"]
+    else:
+        names = join_names(node.name or node.place for node in nodes)
+        subjects = [f"nodes {names}", plural(len(nodes), "node")]
+    clauses = [_ssh_clause(peers, has_names=True), _ssh_clause(peers, has_names=False)]
+    wordings = [f"{prefix} {subject}{clause}" for subject, clause in product(subjects, clauses)]
+    return next((line for line in wordings if len(line) <= _MAX_LINE_CHARACTERS), wordings[-1])
+
+
 def _ssh_clause(peers: UnaskedPeers, *, has_names: bool) -> str:
     """Return the end of the line about the nodes found; empty if no host was tried."""
-    read = list(dict.fromkeys(node.host.host for node in peers.nodes if isinstance(node.host, SshHost)))
-    working, failing = (
-        join_names(map(_short_name, hosts)) if has_names else plural(len(hosts), "host")
-        for hosts in (read, peers.unread)
-    )
-    if not read:
-        return f"; tried SSH, but cannot read {failing}" if peers.unread else ""
-    return f"; reading {working} through SSH" + (f", but cannot read {failing}" if peers.unread else "")
+
+    def describe(hosts: Sequence[str]) -> str:
+        return join_names(map(_short_name, hosts)) if has_names else plural(len(hosts), "host")
+
+    read_hosts = list(dict.fromkeys(node.host.host for node in peers.nodes if isinstance(node.host, SshHost)))
+    if not read_hosts:
+        return f"; tried SSH, but cannot read {describe(peers.unread)}" if peers.unread else ""
+    failures = f", but cannot read {describe(peers.unread)}" if peers.unread else ""
+    return f"; reading {describe(read_hosts)} through SSH{failures}"
 
 
 def _short_name(host: str) -> str:
     return host if is_address(host) else host.partition(".")[0]
 
 
-def try_peers(known: tuple[NodeDirectory, ...], *, sudo: bool, seconds: float) -> UnaskedPeers:
+def try_peers(local_nodes: tuple[NodeDirectory, ...], *, sudo: bool, seconds: float) -> UnaskedPeers:
     """Return the peers of this machine's nodes on the hosts where SSH and sudo work at once, and without a question."""
-    if any(node.container is not None for node in known):
+    if any(node.container is not None for node in local_nodes):
         return UnaskedPeers()
     from symphony_doctor.sources.discovery.peers import find_peers
 
     login = SshHost("", sudo=sudo or launcher().is_under_sudo, is_unasked=True)
-    peers = run_interruptible(find_peers(known, (), login, dict(os.environ), min(seconds, _UNASKED_SECONDS)))
-    failed = [node.host.host for node in peers.nodes if node.failure and isinstance(node.host, SshHost)]
+    peers = run_interruptible(find_peers(local_nodes, (), login, dict(os.environ), min(seconds, _UNASKED_SECONDS)))
+    failed_hosts = [node.host.host for node in peers.nodes if node.failure and isinstance(node.host, SshHost)]
     nodes = tuple(node for node in peers.nodes if node.failure is None)
-    return UnaskedPeers(nodes, tuple(sorted({*failed, *peers.empty})), login.sudo)
+    return UnaskedPeers(nodes, tuple(sorted({*failed_hosts, *peers.empty})), login.sudo)
 
 
 def with_peers(
-    known: tuple[NodeDirectory, ...],
+    given_nodes: tuple[NodeDirectory, ...],
     servers: tuple[Address, ...],
     user: str,
     *,
@@ -174,59 +204,87 @@ def with_peers(
     seconds: float,
     slow_reads: SlowReads | None = None,
 ) -> tuple[NodeDirectory, ...]:
-    """Return the known nodes and their peers on other hosts, for ``--ssh [USER]``. Raises ``UsageError``."""
-    from symphony_doctor.sources.discovery.peers import find_peers
+    """Return the given nodes and their peers on other hosts, for ``--ssh [USER]``. Raises ``UsageError``.
 
+    Print a notice for each host without a node, and one if the routes lead to no other host. With ``slow_reads``, a
+    host that times out can get more time.
+    """
     if user and not is_user_name(user):
         raise UsageError(f"--ssh: {user!r} is not a valid user name. Expected --ssh or --ssh USER")
     login = SshHost("", user or None, sudo=sudo)
+    peers = _find_peers_with_retries(given_nodes, servers, login, seconds, slow_reads)
+    nodes = _with_located(given_nodes, peers.located)
+    for host in peers.empty:
+        print_notice(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"))
+    has_searched_host = bool(peers.nodes or peers.empty or peers.located)
+    if not has_searched_host and len(nodes) <= 1:
+        print_notice("--ssh: no route names another host. Use --node ssh://HOST/DIR")
+    return (*nodes, *peers.nodes)
+
+
+def _find_peers_with_retries(
+    given_nodes: tuple[NodeDirectory, ...],
+    servers: tuple[Address, ...],
+    login: SshHost,
+    seconds: float,
+    slow_reads: SlowReads | None,
+) -> Peers:
+    """Search the hosts of the routes for nodes, and return the result of the last attempt.
+
+    Search again after the user has entered a password for sudo, and whenever ``slow_reads`` grants more time to a
+    place that has timed out.
+    """
+    from symphony_doctor.sources.discovery.peers import find_peers
+
     timeout = seconds
     while True:
         began = time.monotonic()
-        peers = run_interruptible(find_peers(known, servers, login, dict(os.environ), timeout))
-        if ask_for_remote_sudo(peers.nodes, timeout):
+        peers = run_interruptible(find_peers(given_nodes, servers, login, dict(os.environ), timeout))
+        has_unlocked_sudo = ask_for_remote_sudo(peers.nodes, timeout)
+        if has_unlocked_sudo:
             continue
+        if slow_reads is None:
+            return peers
         # the directory of a host that timed out is only a guess
-        searched = chain(peers.nodes, *peers.located.values())
-        late = {node.place: node.failure for node in searched if node.failure}
-        if not peers.nodes and not peers.empty and time.monotonic() - began >= timeout:
-            # the routes are in the files of the known nodes
-            with_directory = (node for node in known if not node.is_only_host)
-            late |= {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in with_directory}
-        if slow_reads is None or not (timeout := _longer_timeout(late, slow_reads, seconds)):
-            break
-    known = _with_located(known, peers.located)
-    for host in peers.empty:
-        print_notice(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"))
-    if not peers.nodes and not peers.empty and len(known) <= 1 and not peers.located:
-        print_notice("--ssh: no route names another host. Use --node ssh://HOST/DIR")
-    return (*known, *peers.nodes)
+        searched_nodes = chain(peers.nodes, *peers.located.values())
+        failures = {node.place: node.failure for node in searched_nodes if node.failure}
+        has_timed_out_without_hosts = not peers.nodes and not peers.empty and time.monotonic() - began >= timeout
+        if has_timed_out_without_hosts:
+            # the routes are in the files of the given nodes, so those were too slow
+            with_directory = (node for node in given_nodes if not node.is_only_host)
+            failures |= {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in with_directory}
+        timeout = _longer_timeout(failures, slow_reads, seconds)
+        if not timeout:
+            return peers
 
 
-def located(named: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:
-    """Return the one node on each host that is named without a directory, and the others. Raises ``UsageError``."""
-    if not any(node.is_only_host for node in named):
-        return named
+def located(given_nodes: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:
+    """Return the given nodes, with each host that is named without a directory replaced by the node on it.
+
+    Raises ``UsageError`` if such a host cannot be read, or has no node or several.
+    """
+    if not any(node.is_only_host for node in given_nodes):
+        return given_nodes
     from symphony_doctor.sources.discovery.peers import locate_nodes
 
-    found = run_interruptible(locate_nodes(named, dict(os.environ), seconds))
-    for place, nodes in found.items():
+    nodes_by_host = run_interruptible(locate_nodes(given_nodes, dict(os.environ), seconds))
+    for place, nodes in nodes_by_host.items():
         if len(nodes) > 1:
             raise UsageError(
                 printable(f"{place} has several nodes. Name one: {', '.join(node.place for node in nodes)}")
             )
         if nodes and nodes[0].failure is not None:
             raise UsageError(printable(replace(nodes[0].failure, where=place).why))
-    return _with_located(named, found)
+    return _with_located(given_nodes, nodes_by_host)
 
 
 def _with_located(
-    named: tuple[NodeDirectory, ...], found: Mapping[str, tuple[NodeDirectory, ...]]
+    given_nodes: tuple[NodeDirectory, ...], nodes_by_host: Mapping[str, tuple[NodeDirectory, ...]]
 ) -> tuple[NodeDirectory, ...]:
     """Replace each host that was named without a directory by its nodes. Raises ``UsageError`` if it has none."""
     nodes: dict[str, NodeDirectory] = {}
-    for given in named:
-        on_host = found.get(given.place, (given,))
+    for given in given_nodes:
+        on_host = nodes_by_host.get(given.place, (given,))
         if not on_host:
             raise UsageError(
                 f"{given.place} has no node: no unit, process or common directory leads to a symphony.config or "
@@ -246,7 +304,7 @@ def _longer_timeout(failures: Mapping[str, Missing], slow_reads: SlowReads, usua
     return longest
 
 
-def _places(*, offline: bool) -> Iterator[Search]:
+def _default_searches(*, offline: bool) -> Iterator[Search]:
     """Yield the searches lazily, so that the caller can stop at the first one that finds a node."""
     from symphony_doctor.formats.services.compose_file import NAMES
 
@@ -263,40 +321,44 @@ def _offer_sudo(searched: Iterable[str]) -> None:
         print_notice(f"To look as root: {command}")
 
 
-def _shown(node: NodeDirectory) -> str:
+def _node_text(node: NodeDirectory) -> str:
     return f"{node.name}={node.place}" if node.name else node.place
 
 
 def _searches(
     *, local: bool, docker: str | None, kubernetes: str | None = None, offline: bool
 ) -> list[tuple[str, Search]]:
-    found = []
+    """Run the searches for nodes that the options ask for, and return each with the name of its option.
+
+    ``docker`` and ``kubernetes`` are ``None`` without the option, and empty for the default project or namespace.
+    """
+    searches = []
     if docker is not None:
         from symphony_doctor.sources.discovery.compose import find_docker
         from symphony_doctor.sources.discovery.docker import docker_of
 
         environment = dict(os.environ)
         program = docker_of(environment, offline=offline)
-        found.append(("--docker", find_docker(ROOT, Path.cwd(), docker, environment, program)))
+        searches.append(("--docker", find_docker(ROOT, Path.cwd(), docker, environment, program)))
     if kubernetes is not None:
         from symphony_doctor.sources.kubernetes.discovery import find_kubernetes, kubectl_of
 
-        found.append(("--kubernetes", find_kubernetes(kubernetes, kubectl_of(os.environ))))
+        searches.append(("--kubernetes", find_kubernetes(kubernetes, kubectl_of(os.environ))))
     if local:
         from symphony_doctor.sources.discovery.local import find_local
 
         home = os.environ.get("HOME")
-        found.append(("--local", find_local(ROOT, Path(home) if home else None, Path.cwd())))
-    return found
+        searches.append(("--local", find_local(ROOT, Path(home) if home else None, Path.cwd())))
+    return searches
 
 
 def labelled_in(nodes: tuple[NodeDirectory, ...]) -> tuple[Path, ...]:
     """Return the Compose files with labels of Traefik for these nodes."""
-    found = [each.container.labelled_in for each in nodes if each.container is not None]
-    return tuple(dict.fromkeys(each for each in found if each is not None))
+    files = [node.container.labelled_in for node in nodes if node.container is not None]
+    return tuple(dict.fromkeys(file for file in files if file is not None))
 
 
 def _distinct_name(node: NodeDirectory, others: list[NodeDirectory]) -> NodeDirectory:
     """Return the node without its name if another node has the same. It is then named after its server."""
-    taken = any(node.name == other.name for other in others if other.name is not None)
-    return replace(node, name=None) if taken else node
+    is_name_taken = any(node.name == other.name for other in others if other.name is not None)
+    return replace(node, name=None) if is_name_taken else node

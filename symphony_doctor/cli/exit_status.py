@@ -21,7 +21,7 @@ INTERRUPTED = 130
 TERMINATIONS = (129, 143)
 """The statuses after SIGHUP and SIGTERM."""
 
-_LONGEST = 2000
+_MAX_LINE_CHARACTERS = 2000
 """Maximum characters in a line of an error message, which can quote a path of any length from a file."""
 
 
@@ -32,7 +32,9 @@ def report_failure(message: str, status: int, arguments: Sequence[str], reason: 
         from symphony_doctor.terminal.prose import print_notice
 
         print_notice(f"symphony-doctor: {redact_message(printable(message))}")
-    if re.search(r"(^|\0)(--format[=\0]|-[qv]*o\0?)nagios(\0|$)", "\0".join(arguments)):
+    # the failure can come before the options are parsed
+    is_nagios_format = re.search(r"(^|\0)(--format[=\0]|-[qv]*o\0?)nagios(\0|$)", "\0".join(arguments))
+    if is_nagios_format:
         from symphony_doctor.reports.nagios import PluginStatus, unknown
 
         print(unknown(reason or message), end="")  # noqa: T201 - Nagios reads standard output
@@ -46,8 +48,10 @@ def redact_message(message: str) -> str:
 
     # "--creds: PATH" looks like the assignment of a secret; splitting there keeps the path visible
     parts = re.split(r"(?<=creds: )|(?<=nkey: )|(?<=tlskey: )", message)
-    message = "".join(mask(each, lambda _: "***") for each in parts)
-    return "\n".join(line if len(line) <= _LONGEST else f"{line[:_LONGEST]}…" for line in message.split("\n"))
+    message = "".join(mask(part, lambda _: "***") for part in parts)
+    return "\n".join(
+        line if len(line) <= _MAX_LINE_CHARACTERS else f"{line[:_MAX_LINE_CHARACTERS]}…" for line in message.split("\n")
+    )
 
 
 def report_crash(error: Exception, status: int, arguments: Sequence[str], invocation: Invocation) -> int:
@@ -76,9 +80,11 @@ def report_crash(error: Exception, status: int, arguments: Sequence[str], invoca
 def exit_status(
     report: Report, threshold: Severity, format_: str = "terminal", *, has_failed_repair: bool = False
 ) -> int:
-    """Return the status of a run: the first of 130, 4 (crashed), 1, 3 (unproven) that holds, else 0.
+    """Return the exit status of a run. The first of these that applies wins.
 
-    It is 1 for findings and for a repair that failed.
+    130: the run was interrupted. 4: a check crashed, or the doctor had another problem of its own. 1: a repair
+    failed,
+    or a finding reaches the ``threshold``. 3: the result is unproven. Otherwise the status is 0.
 
     The format ``nagios`` has the statuses of a Nagios plugin, and ignores the threshold.
     """
@@ -90,6 +96,6 @@ def exit_status(
         return INTERRUPTED
     if report.results_of(Status.CRASHED) or report.problems:
         return 4
-    if has_failed_repair or any(found.severity >= threshold for found in report.findings):
+    if has_failed_repair or any(finding.severity >= threshold for finding in report.findings):
         return 1
     return UNPROVEN if report.is_unproven else 0

@@ -50,29 +50,44 @@ def inventory_lines(
     judging: Judging,
     nodes: Iterable[NodeDirectory],
     servers: Iterable[Address],
-    said: Container[str],
+    supplied_login_options: Container[str],
     *,
     is_named: bool,
 ) -> Iterator[str]:
-    """Yield a notice that lists the inventory's values in use. ``said`` has the login options that it supplied."""
+    """Yield a notice that lists which values of the inventory are in use; nothing without an inventory.
+
+    ``is_named`` means that the command line selects the cluster. Then the inventory supplies only the settings of the
+    checks.
+    """
     if loaded_inventory is None:
         return
-    names = [each.name or each.place for each in nodes]
-    judged = (
-        (len(judging.thresholds), "threshold"),
-        (len(judging.mutes), "mute"),
-        (len(judging.extensions), "extension"),
-    )
-    parts = [] if is_named or not names else [f"nodes {', '.join(names)}"]
-    at = [] if is_named else [each.text for each in servers]
-    parts += [f"servers {', '.join(at)}"] if at else []
-    who = [] if is_named else [name for name in ("creds", "nkey", "context") if name in said]
-    parts += [f"credentials from {each}" for each in who]
-    parts += [f"backups in {loaded_inventory.backups}"] if loaded_inventory.backups and not is_named else []
-    parts += [f"{count} {word}{'' if count == 1 else 's'}" for count, word in judged if count]
+    parts = [] if is_named else list(_cluster_parts(loaded_inventory, nodes, servers, supplied_login_options))
+    counts = {"threshold": len(judging.thresholds), "mute": len(judging.mutes), "extension": len(judging.extensions)}
+    for noun, count in counts.items():
+        if count:
+            parts.append(f"{count} {noun}" if count == 1 else f"{count} {noun}s")
     profile = f", profile {loaded_inventory.choice.profile}" if loaded_inventory.choice.profile is not None else ""
-    without_values = "not used, because your options name the nodes" if is_named else "it names no nodes"
-    yield printable(f"inventory {loaded_inventory.path}{profile}: {'; '.join(parts) or without_values}")
+    why_unused = "not used, because your options name the nodes" if is_named else "it names no nodes"
+    summary = "; ".join(parts) or why_unused
+    yield printable(f"inventory {loaded_inventory.path}{profile}: {summary}")
+
+
+def _cluster_parts(
+    loaded_inventory: LoadedInventory,
+    nodes: Iterable[NodeDirectory],
+    servers: Iterable[Address],
+    supplied_login_options: Container[str],
+) -> Iterator[str]:
+    """Yield the parts of the inventory's notice that name its nodes, servers, credentials and backups."""
+    if names := [node.name or node.place for node in nodes]:
+        yield f"nodes {', '.join(names)}"
+    if addresses := [server.text for server in servers]:
+        yield f"servers {', '.join(addresses)}"
+    for option in ("creds", "nkey", "context"):
+        if option in supplied_login_options:
+            yield f"credentials from {option}"
+    if loaded_inventory.backups:
+        yield f"backups in {loaded_inventory.backups}"
 
 
 def print_notices(lines: Iterable[str]) -> None:
@@ -84,25 +99,26 @@ def print_notices(lines: Iterable[str]) -> None:
 def login_options_from(loaded_inventory: LoadedInventory, given: LoginOptions) -> LoginOptions:
     """Return the login options, with missing servers, credentials and TLS files filled in from the inventory."""
     choice = loaded_inventory.choice
-    found: dict[str, Any] = {}
-    said: dict[str, str] = {}
+    values: dict[str, Any] = {}
+    origins: dict[str, str] = {}
     groups = (("servers",), ("creds", "nkey", "context"), ("tlsca",), ("tlscert", "tlskey"))
     for group in groups:
         if any(getattr(given, name) for name in group):
-            continue
+            continue  # one option on the command line replaces its whole group in the inventory
         for name in group:
             value = choice.value(name)
             if value:
-                said[name] = loaded_inventory.said(choice.path(name))
-                found[name] = _value(loaded_inventory, name, value)
-    return replace(given, **found, said=said)
+                origins[name] = loaded_inventory.place_of(choice.path(name))
+                values[name] = _login_value(loaded_inventory, name, value)
+    return replace(given, **values, origins=origins)
 
 
-def _value(loaded_inventory: LoadedInventory, name: str, value: str | tuple[str, ...]) -> object:
+def _login_value(loaded_inventory: LoadedInventory, name: str, value: str | tuple[str, ...]) -> object:
+    """Convert a value of the inventory to the field of ``LoginOptions`` with the same name. Most are paths."""
     if name in {"servers", "context"}:
         return value
     if name == "creds":
-        return tuple(loaded_inventory.path_of(each) for each, _ in each_of(value, ()))
+        return tuple(loaded_inventory.path_of(file) for file, _ in each_of(value, ()))
     return loaded_inventory.path_of(str(value))
 
 
@@ -111,7 +127,7 @@ def each_of(value: str | tuple[str, ...] | None, path: TomlPath) -> Iterator[tup
     if isinstance(value, str):
         yield value, path
     else:
-        yield from ((each, (*path, index)) for index, each in enumerate(value or ()))
+        yield from ((item, (*path, index)) for index, item in enumerate(value or ()))
 
 
 class LoadedInventory(Struct, frozen=True):
@@ -120,13 +136,13 @@ class LoadedInventory(Struct, frozen=True):
     path: Path
     choice: Choice
 
-    def said(self, path: TomlPath) -> str:
+    def place_of(self, path: TomlPath) -> str:
         """Return the file name and the key path for a message, safe to print on a terminal."""
         return printable(self.choice.file.said(path))
 
-    def wrong(self, path: TomlPath, text: str) -> UsageError:
+    def error_at(self, path: TomlPath, text: str) -> UsageError:
         """Return the error for an invalid value at a key path."""
-        return UsageError(f"{self.said(path)}: {printable(text)}")
+        return UsageError(f"{self.place_of(path)}: {printable(text)}")
 
     def path_of(self, written: str) -> Path:
         """Return a local path with ``~`` expanded. A relative path starts at the inventory's directory."""
@@ -141,43 +157,48 @@ class LoadedInventory(Struct, frozen=True):
     @property
     def judging(self) -> Judging:
         """Return the inventory's thresholds, mutes and required extensions."""
-        return Judging(
-            tuple(Threshold(code, name, value, self.said(path)) for code, name, value, path in self.choice.thresholds),
-            tuple(
-                Mute(
-                    code=mute.code,
-                    object=mute.object,
-                    reason=mute.reason,
-                    until=mute.until,
-                    severity=Severity[mute.severity.upper()] if mute.severity else None,
-                    account=mute.account,
-                    where=self.said(path),
-                )
-                for mute, path in self.choice.mutes
-            ),
-            tuple(dict.fromkeys(self._extensions())),
+        thresholds = tuple(
+            Threshold(code, name, value, self.place_of(path)) for code, name, value, path in self.choice.thresholds
         )
+        mutes = tuple(
+            Mute(
+                code=mute.code,
+                object=mute.object,
+                reason=mute.reason,
+                until=mute.until,
+                severity=Severity[mute.severity.upper()] if mute.severity else None,
+                account=mute.account,
+                where=self.place_of(path),
+            )
+            for mute, path in self.choice.mutes
+        )
+        extensions = tuple(dict.fromkeys(self._extensions()))
+        return Judging(thresholds, mutes, extensions)
+
+    def strings_of(self, field: str) -> Iterator[tuple[str, TomlPath]]:
+        """Yield each string of a field that is a string or a list, with its key path."""
+        return each_of(self.choice.value(field), self.choice.path(field))
 
     def _extensions(self) -> Iterator[str]:
-        for name, path in each_of(self.choice.value("extensions"), self.choice.path("extensions")):
+        for name, path in self.strings_of("extensions"):
             if not re.fullmatch(r"[A-Za-z0-9_-]{1,255}", name):
-                raise self.wrong(path, "expected the name of a NATS service: letters, digits, - and _")
+                raise self.error_at(path, "expected the name of a NATS service: letters, digits, - and _")
             yield name
 
 
 def load_inventory(
     inventory: Path | None, profile: str | None, *, none: bool, is_quiet: bool = False
 ) -> LoadedInventory | None:
-    """Read the inventory that is named or found; raises ``UsageError`` or ``InputError`` with the key path."""
-    if none and (inventory is not None or profile is not None):
-        raise UsageError("--no-inventory cannot be used with --inventory or --profile")
-    path = inventory
-    if path is None and not none:
-        found = find_inventory(Path.cwd(), os.environ)
-        if found is not None and not found.refused:
-            path = found.path
-        elif found is not None and not is_quiet:
-            print_notice(f"inventory {found.path} is ignored: {found.refused}. To use it, pass --inventory")
+    """Read the inventory that ``--inventory`` names, or else the default one, and select the profile.
+
+    Return ``None`` if there is no inventory, or with ``none``, which is ``--no-inventory``. Raises ``UsageError`` or
+    ``InputError``, whose message has the key path.
+    """
+    if none:
+        if inventory is not None or profile is not None:
+            raise UsageError("--no-inventory cannot be used with --inventory or --profile")
+        return None
+    path = inventory or _default_inventory(is_quiet=is_quiet)
     if path is None:
         if profile is not None:
             raise UsageError(f"--profile {profile}: no inventory found. Use --inventory FILE")
@@ -187,9 +208,22 @@ def load_inventory(
 
     raw = read_raw(path, "--inventory")
     try:
-        return LoadedInventory(path, choose(read_inventory(raw, str(path)), profile))
+        file = read_inventory(raw, str(path))
+        return LoadedInventory(path, choose(file, profile))
     except (FormatError, InventoryError) as error:
         raise InputError(printable(str(error))) from None
+
+
+def _default_inventory(*, is_quiet: bool) -> Path | None:
+    """Return the inventory in one of the default places; ``None`` if there is none, or it is refused, with a notice."""
+    candidate = find_inventory(Path.cwd(), os.environ)
+    if candidate is None:
+        return None
+    if not candidate.refused:
+        return candidate.path
+    if not is_quiet:
+        print_notice(f"inventory {candidate.path} is ignored: {candidate.refused}. To use it, pass --inventory")
+    return None
 
 
 class InventoryTargets(Struct, frozen=True):
@@ -205,47 +239,53 @@ class InventoryTargets(Struct, frozen=True):
 
 
 def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
-    """Validate and return the targets of an inventory. Raises ``UsageError`` with the key path."""
-    nodes = tuple(
-        (name, node, (*loaded_inventory.choice.path("nodes"), name))
-        for name, node in loaded_inventory.choice.value("nodes").items()
+    """Validate and return all that an inventory lists for reading. Raises ``UsageError`` with the key path.
+
+    ``sudo`` needs a node that is not in a container, or ``has_peers``, which is true with ``--ssh``.
+    """
+    node_targets = _read_nodes(loaded_inventory, sudo=sudo)
+    can_use_sudo = has_peers or any(isinstance(node.host, SshHost | None) for node in node_targets.directories)
+    if sudo and not can_use_sudo:
+        raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes. The inventory has none")
+    load_balancers = tuple(
+        balancer_file(loaded_inventory.path_of(file), loaded_inventory.place_of(path))
+        for file, path in loaded_inventory.strings_of("load_balancers")
     )
+    urls = tuple(
+        public_address(url, loaded_inventory.place_of(path)) for url, path in loaded_inventory.strings_of("url")
+    )
+    return replace(node_targets, load_balancers=load_balancers, urls=urls, backups=loaded_inventory.backups)
+
+
+def _read_nodes(loaded_inventory: LoadedInventory, *, sudo: bool) -> InventoryTargets:
+    """Return the directories, servers, UIs and logs of an inventory's nodes. Raises ``UsageError``.
+
+    Each address remembers the directory of its node, and a UI also its server, so that all are known as one node.
+    """
     directories: list[NodeDirectory] = []
-    servers = list[Address]()
-    uis = list[Address]()
-    logs = list[LogFile]()
-    for name, node, path in nodes:
-        found = _directory(loaded_inventory, name, node, path, sudo=sudo)
-        place = found.place if found is not None else None
-        if found is not None:
-            twin = next((each for each in directories if each.identity == found.identity), None)
-            if twin is not None:
-                raise loaded_inventory.wrong((*path, "dir"), f"it is also the directory of {twin.name}")
-            directories.append(found)
-        server = server_address(node.nats, loaded_inventory.said((*path, "nats"))) if node.nats else None
+    servers: list[Address] = []
+    uis: list[Address] = []
+    logs: list[LogFile] = []
+    for name, node in loaded_inventory.choice.value("nodes").items():
+        path = (*loaded_inventory.choice.path("nodes"), name)
+        directory = _node_directory(loaded_inventory, name, node, path, sudo=sudo)
+        place = directory.place if directory is not None else None
+        if directory is not None:
+            duplicate = next((other for other in directories if other.identity == directory.identity), None)
+            if duplicate is not None:
+                raise loaded_inventory.error_at((*path, "dir"), f"it is also the directory of {duplicate.name}")
+            directories.append(directory)
+        server = server_address(node.nats, loaded_inventory.place_of((*path, "nats"))) if node.nats else None
         if server is not None:
             servers.append(replace(server, directory=place))
         if node.ui is not None:
-            at = ui_address(node.ui, loaded_inventory.said((*path, "ui")))
-            uis.append(replace(at, directory=place, client=server.text if server is not None else None))
-        logs += [LogFile(_log_file(loaded_inventory, each, at), name) for each, at in each_of(node.log, (*path, "log"))]
-        if found is None and server is None:
-            raise loaded_inventory.wrong(path, "expected dir, nats or both")
-    if sudo and not has_peers and not any(isinstance(each.host, SshHost | None) for each in directories):
-        raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes. The inventory has none")
-    balancers = each_of(loaded_inventory.choice.value("load_balancers"), loaded_inventory.choice.path("load_balancers"))
-    urls = each_of(loaded_inventory.choice.value("url"), loaded_inventory.choice.path("url"))
-    return InventoryTargets(
-        directories=tuple(directories),
-        servers=tuple(servers),
-        uis=tuple(uis),
-        load_balancers=tuple(
-            balancer_file(loaded_inventory.path_of(each), loaded_inventory.said(at)) for each, at in balancers
-        ),
-        logs=tuple(logs),
-        urls=tuple(public_address(each, loaded_inventory.said(at)) for each, at in urls),
-        backups=loaded_inventory.backups,
-    )
+            ui = ui_address(node.ui, loaded_inventory.place_of((*path, "ui")))
+            uis.append(replace(ui, directory=place, client=server.text if server is not None else None))
+        for file, key_path in each_of(node.log, (*path, "log")):
+            logs.append(LogFile(_log_file(loaded_inventory, file, key_path), name))
+        if directory is None and server is None:
+            raise loaded_inventory.error_at(path, "expected dir, nats or both")
+    return InventoryTargets(tuple(directories), tuple(servers), tuple(uis), logs=tuple(logs))
 
 
 def named_node(loaded_inventory: LoadedInventory | None, name: str, *, sudo: bool) -> tuple[NodeDirectory, str | None]:
@@ -257,39 +297,47 @@ def named_node(loaded_inventory: LoadedInventory | None, name: str, *, sudo: boo
     is_elsewhere = node.ssh is not None or is_remote(node.dir)
     if node.ssh is not None:
         written = f"{SCHEME}{node.ssh}{written}"
-    found = new_node(written if is_elsewhere else str(loaded_inventory.path_of(written)), sudo=sudo or bool(node.sudo))
-    return replace(found, name=name), node.service
+    directory = new_node(
+        written if is_elsewhere else str(loaded_inventory.path_of(written)), sudo=sudo or bool(node.sudo)
+    )
+    return replace(directory, name=name), node.service
 
 
-def _directory(
+def _node_directory(
     loaded_inventory: LoadedInventory, name: str, node: NodeTable, path: TomlPath, *, sudo: bool
 ) -> NodeDirectory | None:
+    """Return the directory of an inventory's node, from its keys ``dir``, ``ssh``, ``sudo`` and ``service``.
+
+    Return ``None`` if it has no ``dir``. ``path`` is the key path of the node, for the ``UsageError`` that is raised if
+    the keys do not fit together.
+    """
     if node.dir is None:
-        for key, given in (("ssh", node.ssh), ("sudo", node.sudo)):
-            if given is not None:
-                raise loaded_inventory.wrong((*path, key), "this key needs `dir`, which is missing")
+        for key, value in (("ssh", node.ssh), ("sudo", node.sudo)):
+            if value is not None:
+                raise loaded_inventory.error_at((*path, key), "this key needs `dir`, which is missing")
         return None
-    written = node.dir
     if node.ssh is not None:
-        if is_remote(written) or not written.startswith("/"):
-            raise loaded_inventory.wrong((*path, "dir"), "expected an absolute path on the host in `ssh`")
+        if is_remote(node.dir) or not node.dir.startswith("/"):
+            raise loaded_inventory.error_at((*path, "dir"), "expected an absolute path on the host in `ssh`")
         from urllib.parse import quote
 
-        written = f"{SCHEME}{node.ssh}{quote(written)}"
-    elif not is_remote(written):
+        location = f"{SCHEME}{node.ssh}{quote(node.dir)}"
+    elif is_remote(node.dir):
+        location = node.dir
+    else:
         if node.sudo is not None:
-            raise loaded_inventory.wrong((*path, "sudo"), "this key is only for nodes on other hosts")
-        written = str(loaded_inventory.path_of(written))
-    sudo = sudo or bool(node.sudo)
-    found = node_at(
-        name, written, sudo=sudo, option=loaded_inventory.said((*path, "ssh" if node.ssh is not None else "dir"))
-    )
-    return replace(found, service=node.service or found.service)
+            raise loaded_inventory.error_at((*path, "sudo"), "this key is only for nodes on other hosts")
+        location = str(loaded_inventory.path_of(node.dir))
+    key_for_errors = "ssh" if node.ssh is not None else "dir"
+    origin = loaded_inventory.place_of((*path, key_for_errors))
+    directory = node_at(name, location, sudo=sudo or bool(node.sudo), option=origin)
+    return replace(directory, service=node.service or directory.service)
 
 
 def _log_file(loaded_inventory: LoadedInventory, written: str, path: TomlPath) -> Path:
-    at = loaded_inventory.path_of(written)
-    found = read_file(at, 0)
-    if isinstance(found, Missing) and not at.is_file():
-        raise loaded_inventory.wrong(path, f"{found.why}: expected a log")
-    return at
+    """Return the path of a node's log. Raises ``UsageError`` if it is not a file; an unreadable file is accepted."""
+    file = loaded_inventory.path_of(written)
+    content = read_file(file, 0)
+    if isinstance(content, Missing) and not file.is_file():
+        raise loaded_inventory.error_at(path, f"{content.why}: expected a log")
+    return file

@@ -24,7 +24,7 @@ from symphony_doctor.sources.observation import Address
 class LoginOptions(Struct, frozen=True):
     """The options for servers and credentials, not yet validated.
 
-    ``said`` maps each field that came from an inventory to its file name and key path.
+    ``origins`` maps each field that came from an inventory to its file name and key path.
     """
 
     servers: tuple[str, ...] = ()
@@ -34,11 +34,11 @@ class LoginOptions(Struct, frozen=True):
     tlsca: Path | None = None
     tlscert: Path | None = None
     tlskey: Path | None = None
-    said: Mapping[str, str] = field(default_factory=dict)
+    origins: Mapping[str, str] = field(default_factory=dict)
 
     def place(self, name: str) -> str:
         """Return the origin of a field for a message: its option, or its key path in the inventory."""
-        return self.said.get(name, f"--{name}")
+        return self.origins.get(name, f"--{name}")
 
     @property
     def is_any(self) -> bool:
@@ -49,75 +49,96 @@ class LoginOptions(Struct, frozen=True):
 class Login(Struct, frozen=True):
     """Validated servers, credentials and TLS files. The credentials are tried in order for the system account.
 
-    ``said`` contains notices for standard error.
+    ``notices`` are lines for standard error.
     """
 
     servers: tuple[Address, ...]
     credentials: tuple[Credentials, ...]
     tls: Tls
-    said: tuple[str, ...]
+    notices: tuple[str, ...]
 
 
-def log_in(wanted: LoginOptions, environment: Mapping[str, str], *, named: bool) -> Login:
-    """Merge the options with the environment, without connecting. ``named`` is true if nodes or bundles are known.
+def log_in(options: LoginOptions, environment: Mapping[str, str], *, named: bool) -> Login:
+    """Validate the options for servers and credentials, and fill their gaps from a context or the environment.
 
-    Raises ``UsageError`` or ``InputError``.
+    Nothing is connected. ``named`` is true if nodes or bundles are known. Then the environment supplies no servers,
+    because it may describe another cluster. Raises ``UsageError`` or ``InputError``.
     """
-    _check(wanted)
-    servers = _addresses(wanted.servers, wanted.said.get("servers", "--server"))
-    if wanted.servers and not servers:
+    _check_conflicts(options)
+    servers = _addresses(options.servers, options.origins.get("servers", "--server"))
+    if options.servers and not servers:
         raise UsageError("--server is empty; check for an unset shell variable")
-    tls = checked_tls(
-        wanted.tlsca, wanted.tlscert, wanted.tlskey, wanted.said.get("tlsca") or wanted.said.get("tlscert", "--tls")
-    )
-    credentials = tuple(creds_file(each, wanted.place("creds")) for each in wanted.creds)
-    if wanted.nkey is not None:
-        credentials = (nkey_file(wanted.nkey, wanted.place("nkey")),)
-    said: list[str] = []
-    if wanted.context is not None:
-        context = nats_context(wanted.context, environment, wanted.place("context"))
-        servers = servers or _addresses(context.servers, f"--context {wanted.context}")
+    tls = _tls_of(options)
+    credentials = _credentials_of(options)
+    notices: list[str] = []
+    if options.context is not None:
+        context = nats_context(options.context, environment, options.place("context"))
+        servers = servers or _addresses(context.servers, f"--context {options.context}")
         credentials = (context.credentials,) if context.credentials else ()
     else:
-        name = _context_around(environment, named=named, asked=bool(servers))
-        around = read_nats_environment(environment, name, who_is_given=bool(credentials))
-        context = around.context
+        context_name = _implicit_context(environment, has_nodes=named, has_servers=bool(servers))
+        defaults = read_nats_environment(environment, context_name, who_is_given=bool(credentials))
+        context = defaults.context
         if not servers and not named and context.servers:
-            servers = _addresses(context.servers, around.servers_from)
-            said.append(f"using the servers of {around.servers_from}: {', '.join(each.text for each in servers)}")
-        if not credentials and context.credentials is not None and (servers or named):
+            servers = _addresses(context.servers, defaults.servers_from)
+            addresses = ", ".join(server.text for server in servers)
+            notices.append(f"using the servers of {defaults.servers_from}: {addresses}")
+        has_cluster = bool(servers) or named
+        if has_cluster and not credentials and context.credentials is not None:
             credentials = (context.credentials,)
-            said.append(f"using the credentials of {around.credentials_from}: {context.credentials.label}")
+            notices.append(f"using the credentials of {defaults.credentials_from}: {context.credentials.label}")
     tls = tls.over(context.tls)
-    credentials = tuple(replace(each, tls=tls) for each in credentials)
-    return Login(servers, credentials, tls, (*said, *exposure_warnings(credentials)))
+    credentials = tuple(replace(user, tls=tls) for user in credentials)
+    return Login(servers, credentials, tls, (*notices, *exposure_warnings(credentials)))
+
+
+def _tls_of(options: LoginOptions) -> Tls:
+    """Validate the TLS files of the options. An error names the key of the inventory, if they came from there."""
+    origin = options.origins.get("tlsca") or options.origins.get("tlscert", "--tls")
+    return checked_tls(options.tlsca, options.tlscert, options.tlskey, origin)
+
+
+def _credentials_of(options: LoginOptions) -> tuple[Credentials, ...]:
+    """Read the file of ``--nkey``, or those of ``--creds``. The two options exclude each other."""
+    if options.nkey is not None:
+        return (nkey_file(options.nkey, options.place("nkey")),)
+    return tuple(creds_file(path, options.place("creds")) for path in options.creds)
 
 
 def exposure_warnings(credentials: Iterable[Credentials]) -> tuple[str, ...]:
     """Return a warning for each credentials or key file that other users can read."""
-    files = [path for each in credentials for path in (each.creds_file, each.nkey_file, each.tls.key)]
-    return tuple(filter(None, (exposure(path) for path in dict.fromkeys(files) if path is not None)))
+    files: list[Path | None] = []
+    for user in credentials:
+        files += (user.creds_file, user.nkey_file, user.tls.key)
+    warnings = (exposure(path) for path in dict.fromkeys(files) if path is not None)
+    return tuple(filter(None, warnings))
 
 
-def _check(wanted: LoginOptions) -> None:
-    given = [wanted.place(name) for name in ("creds", "nkey", "context") if getattr(wanted, name) not in (None, ())]
+def _check_conflicts(options: LoginOptions) -> None:
+    """Raise ``UsageError`` for two kinds of credentials, and for a TLS key without its certificate."""
+    given = [options.place(name) for name in ("creds", "nkey", "context") if getattr(options, name) not in (None, ())]
     if len(given) > 1:
-        raise UsageError(
-            f"{given[0]} and {given[1]} cannot be used together"
-            + (": a context has its own credentials" if wanted.context is not None else "")
-        )
-    if wanted.tlskey is not None and wanted.tlscert is None:
-        raise UsageError(f"{wanted.place('tlskey')} needs the certificate, too. Use --tlscert FILE")
+        reason = ": a context has its own credentials" if options.context is not None else ""
+        raise UsageError(f"{given[0]} and {given[1]} cannot be used together{reason}")
+    if options.tlskey is not None and options.tlscert is None:
+        raise UsageError(f"{options.place('tlskey')} needs the certificate, too. Use --tlscert FILE")
 
 
-def _context_around(environment: Mapping[str, str], *, named: bool, asked: bool) -> str:
-    """Return NATS_CONTEXT, or else the selected context if no server is given. Return "" if nodes are ``named``."""
-    if named:
+def _implicit_context(environment: Mapping[str, str], *, has_nodes: bool, has_servers: bool) -> str:
+    """Return the context to use without ``--context``; empty for none.
+
+    That is NATS_CONTEXT, or else the selected context if no server is given. A command with nodes uses neither.
+    """
+    if has_nodes:
         return ""
-    name = environment.get("NATS_CONTEXT", "").strip()
-    return name if name or asked or environment.get("NATS_URL", "").strip() else selected_context(environment)
+    if name := environment.get("NATS_CONTEXT", "").strip():
+        return name
+    if has_servers or environment.get("NATS_URL", "").strip():
+        return ""
+    return selected_context(environment)
 
 
-def _addresses(urls: Iterable[str], said: str) -> tuple[Address, ...]:
-    written = (url.strip() for each in urls for url in each.split(","))
-    return tuple(server_address(url, said) for url in written if url)
+def _addresses(url_lists: Iterable[str], origin: str) -> tuple[Address, ...]:
+    """Parse comma-separated lists of server URLs. ``origin`` names their option or key in an error."""
+    urls = map(str.strip, ",".join(url_lists).split(","))
+    return tuple(server_address(url, origin) for url in urls if url)

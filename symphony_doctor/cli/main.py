@@ -9,6 +9,7 @@ import importlib
 import io
 import os
 import sys
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import click
@@ -62,7 +63,7 @@ GROUPS = {
     },
 }
 
-COMMANDS = {name: text for group in GROUPS.values() for name, text in group.items()}
+COMMANDS = dict(chain.from_iterable(group.items() for group in GROUPS.values()))
 
 FAILED = 4
 
@@ -94,10 +95,10 @@ def _show_short_help(context: click.Context, _option: click.Parameter, is_wanted
 
 def build_details(commit: str) -> str:
     """Return the commit, the kind of installation and the version of Python, for ``--version``."""
-    known = (_installed_commit() if commit.startswith("$") else commit)[:12]
+    short_commit = (_installed_commit() if commit.startswith("$") else commit)[:12]
     # the executable file sets sys.frozen, as other programs that embed Python do
     kind = "executable file" if getattr(sys, "frozen", False) else "Python package"
-    return f"commit {known}, {kind}, Python {'.'.join(map(str, sys.version_info[:3]))}"
+    return f"commit {short_commit}, {kind}, Python {'.'.join(map(str, sys.version_info[:3]))}"
 
 
 def _installed_commit() -> str:
@@ -111,7 +112,7 @@ def _installed_commit() -> str:
         try:
             return str(json.loads(installed.read_text("direct_url.json") or "")["vcs_info"]["commit_id"])
         except (ValueError, LookupError, TypeError):
-            continue
+            continue  # not installed from git
     return "unknown"
 
 
@@ -151,6 +152,7 @@ class _Commands(SuggestingGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command that the first argument names. ``version`` and ``help`` work like the options."""
         if args[:1] == ["version"]:
             args = ["--version"]
             self.parse_args(ctx, args)
@@ -226,8 +228,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def run(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line and return the exit status."""
-    DEFERRED.set(deferred := Deferred())
+    """Run the command line, print the warnings and errors that it has deferred, and return the exit status."""
+    deferred = Deferred()
+    DEFERRED.set(deferred)
     status = _run(join_pasted_times(arguments if arguments is not None else sys.argv[1:]))
     for warning in dict.fromkeys(deferred.warnings):
         report_failure(f"warning: {warning}", status, ())
@@ -236,49 +239,55 @@ def run(arguments: Sequence[str] | None = None) -> int:
     return status
 
 
-def _run(given: Sequence[str]) -> int:
+def _run(arguments: Sequence[str]) -> int:
+    """Run the command and return its exit status. Turn every exception into a message and a status."""
     if "_SYMPHONY_DOCTOR_COMPLETE" in os.environ:
-        from symphony_doctor.cli import completion as _bash_words
+        from symphony_doctor.cli import completion
 
-        _bash_words.register()
-    invocation = Invocation(tuple(given))
+        completion.register()
+    invocation = Invocation(tuple(arguments))
     try:
-        result = cli.main(given, standalone_mode=False, obj=invocation)
+        result = cli.main(arguments, standalone_mode=False, obj=invocation)
         status = result if isinstance(result, int) else 0
         sys.stdout.flush()
     except click.exceptions.Exit as error:
         return error.exit_code
     except (click.Abort, KeyboardInterrupt):
         # click turns Ctrl-C into Abort, and has already printed a newline after the ^C
-        return report_failure("interrupted", INTERRUPTED, given)
+        return report_failure("interrupted", INTERRUPTED, arguments)
     except SystemExit as ended:
         # apart from a signal, this is click's exit after a broken pipe, which needs no message
-        return report_failure("terminated", int(ended.code), given) if ended.code in TERMINATIONS else 0
+        return report_failure("terminated", int(ended.code), arguments) if ended.code in TERMINATIONS else 0
     except click.ClickException as error:
-        from symphony_doctor.terminal.prose import wrapped_for
-
-        if isinstance(error, click.NoSuchOption):
-            error = with_suggestion(error)
-        said = io.StringIO()
-        error.show(said)
-        sys.stderr.write(wrapped_for(sys.stderr, redact_message(said.getvalue())))
-        return report_failure("", error.exit_code, given, error.format_message())
+        return _report_click_error(error, arguments)
     except DoctorError as error:
         if invocation.debug:
             from symphony_doctor.cli.crash import traceback_of
 
             sys.stderr.write(traceback_of(error, invocation))
-        return report_failure(str(error), error.exit_code, given)
+        return report_failure(str(error), error.exit_code, arguments)
     except Exception as error:  # noqa: BLE001 - any unexpected error becomes a crash log
-        return _report_unforeseen(error, given, invocation)
+        return _report_unforeseen(error, arguments, invocation)
     return status
 
 
-def _report_unforeseen(error: Exception, given: Sequence[str], invocation: Invocation) -> int:
+def _report_click_error(error: click.ClickException, arguments: Sequence[str]) -> int:
+    """Print click's message about an invalid command line, with secrets masked, and return the exit status."""
+    from symphony_doctor.terminal.prose import wrapped_for
+
+    if isinstance(error, click.NoSuchOption):
+        error = with_suggestion(error)
+    message = io.StringIO()
+    error.show(message)
+    sys.stderr.write(wrapped_for(sys.stderr, redact_message(message.getvalue())))
+    return report_failure("", error.exit_code, arguments, reason=error.format_message())
+
+
+def _report_unforeseen(error: Exception, arguments: Sequence[str], invocation: Invocation) -> int:
     """Report a crash. A full disk without a file name is reported as a failed write to standard output instead."""
     if isinstance(error, OSError) and error.errno in {errno.ENOSPC, errno.EDQUOT} and error.filename is None:
         from symphony_doctor.console.output import discard_output, os_error_message
 
         discard_output()
-        return report_failure(f"cannot write to standard output: {os_error_message(error)}", FAILED, given)
-    return report_crash(error, FAILED, given, invocation)
+        return report_failure(f"cannot write to standard output: {os_error_message(error)}", FAILED, arguments)
+    return report_crash(error, FAILED, arguments, invocation)

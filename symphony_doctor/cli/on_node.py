@@ -38,12 +38,13 @@ def command_on_node(host: SshHost, arguments: Sequence[str]) -> str:
 
 
 def _without_way_to_cluster(arguments: Sequence[str]) -> list[str]:
-    kept: list[str] = []
+    """Return a command line without the options, and their values, that lead to the cluster from this machine."""
+    remaining: list[str] = []
     previous = ""
     for word in arguments:
         option = word.partition("=")[0]
         is_value = previous in _WITH_VALUE or (previous == "--ssh" and not word.startswith("-"))
         if not is_value and option not in {*_WITH_VALUE, "--ssh", "--sudo"}:
-            kept.append(word)
+            remaining.append(word)
         previous = "" if is_value else word
-    return kept
+    return remaining

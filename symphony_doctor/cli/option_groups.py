@@ -40,18 +40,22 @@ def hide_options(command: click.Command, *names: str) -> None:
 class _GroupedHelp(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write each group that is not empty, then the options without a group."""
-        left = {id(each): each for each in self.get_params(ctx)}
-        for title, names in GROUPS.items():
-            found = [each for name in names for each in left.values() if each.name == name]
-            records = [record for each in found if (record := each.get_help_record(ctx)) is not None]
-            for each in found:
-                del left[id(each)]
-            if records:
+
+        def write_section(title: str, parameters: list[click.Parameter]) -> None:
+            # arguments and hidden options have no record
+            records = [parameter.get_help_record(ctx) for parameter in parameters]
+            if visible := [record for record in records if record is not None]:
                 with formatter.section(title):
-                    formatter.write_dl(records)
-        if rest := [record for each in left.values() if (record := each.get_help_record(ctx)) is not None]:
-            with formatter.section("Other options"):
-                formatter.write_dl(rest)
+                    formatter.write_dl(visible)
+
+        ungrouped = list(self.get_params(ctx))
+        for title, names in GROUPS.items():
+            members: list[click.Parameter] = []
+            for name in names:
+                members += [parameter for parameter in ungrouped if parameter.name == name]
+            write_section(title, members)
+            ungrouped = [parameter for parameter in ungrouped if parameter.name not in names]
+        write_section("Other options", ungrouped)
 
 
 class GroupedGroup(_GroupedHelp, SuggestingGroup):

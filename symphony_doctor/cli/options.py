@@ -19,18 +19,19 @@ _BYTES = {"": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
 
 def codes(options: tuple[str, ...]) -> list[str]:
     """Split the values of ``--select`` and ``--ignore`` at their commas."""
-    found = [code.strip() for option in options for code in option.split(",") if code.strip()]
-    if options and not found:
+    parts = map(str.strip, ",".join(options).split(","))
+    all_codes = [code for code in parts if code]
+    if options and not all_codes:
         raise UsageError("--select or --ignore is empty; check for an unset shell variable")
-    return found
+    return all_codes
 
 
 def size(option: str, text: str) -> int:
     """Parse a size such as ``20M`` into bytes, with units of 1024. Raises ``UsageError``."""
-    found = _SIZE.fullmatch(text.strip().lower())
-    if found is None or not int(found[1]):
+    match = _SIZE.fullmatch(text.strip().lower())
+    if match is None or not int(match[1]):
         raise UsageError(f"{option}: {text!r} is not a valid size. Expected a number of bytes or, for example, 20M")
-    return int(found[1]) * _BYTES[found[2]]
+    return int(match[1]) * _BYTES[match[2]]
 
 
 class Option:
@@ -63,8 +64,8 @@ class OptionSet:
         return OptionSet(self.name, self._read, *self._members, *members)
 
     def __call__(self, command: Callable[..., Any]) -> Callable[..., Any]:
-        """Add the options."""
-        names = {each.name for each in self._members}
+        """Add the options to a command, and wrap it so that it gets one argument in place of their values."""
+        names = {member.name for member in self._members}
 
         def with_value(**arguments: object) -> object:
             arguments[self.name] = self._read(**{name: arguments.pop(name) for name in names})

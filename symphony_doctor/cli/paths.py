@@ -25,7 +25,7 @@ from symphony_doctor.sources.remote.container_host import (
 from symphony_doctor.sources.remote.host import SshUrlError, is_host_name, is_remote, parse
 from symphony_doctor.terminal.prose import print_notice
 
-_MAX_NAMED: Final = 5
+_MAX_LISTED_NODES: Final = 5
 
 
 def balancer_file(path: Path, option: str = "--load-balancer") -> Path:
@@ -37,33 +37,34 @@ def balancer_file(path: Path, option: str = "--load-balancer") -> Path:
 
 def log_file(text: str) -> LogFile:
     """Read one ``--log [NAME=]FILE``."""
-    name, file = _named(text)
+    name, file = _split_name(text)
     path = Path(expanded(file))
-    found = directory_at(path)
+    status = directory_at(path)
     # a denied permission does not stop the diagnosis: the report names the file
-    if not os.path.isfile(path) and not (isinstance(found, Missing) and found.state is State.DENIED):  # noqa: PTH113
-        what = "does not exist" if not os.path.exists(path) else "is not a file"  # noqa: PTH110 - it does not raise
+    is_denied = isinstance(status, Missing) and status.state is State.DENIED
+    if not os.path.isfile(path) and not is_denied:  # noqa: PTH113 - it does not raise
+        fault = "does not exist" if not os.path.exists(path) else "is not a file"  # noqa: PTH110 - it does not raise
         raise UsageError(
-            f"--log: {file} {what}. Expected a node's log, or the output of `journalctl -ao json` or `docker compose "
+            f"--log: {file} {fault}. Expected a node's log, or the output of `journalctl -ao json` or `docker compose "
             "logs`"
         )
     return LogFile(path, name)
 
 
-def _named(text: str) -> tuple[str | None, str]:
+def _split_name(text: str) -> tuple[str | None, str]:
     """Split ``[NAME=]PATH``. The text before the first equals sign is a name only if it contains no slash."""
-    name, given, path = text.partition("=")
-    return (name, path) if given and name and "/" not in name else (None, text)
+    name, equals, path = text.partition("=")
+    return (name, path) if equals and name and "/" not in name else (None, text)
 
 
 def is_local_node(text: str) -> bool:
     """Tell whether ``[NAME=]DIR`` is a directory on this machine."""
-    return not is_remote(text) and not is_remote(_named(text)[1])
+    return not is_remote(text) and not is_remote(_split_name(text)[1])
 
 
 def in_full(text: str) -> str:
     """Return ``[NAME=]PATH`` with a path that works from any directory."""
-    name, path = (None, text) if is_remote(text) else _named(text)
+    name, path = (None, text) if is_remote(text) else _split_name(text)
     if is_remote(path) or is_container(path):
         return text
     full = Path(expanded(path)).absolute()
@@ -72,7 +73,7 @@ def in_full(text: str) -> str:
 
 def _node(text: str, *, sudo: bool) -> NodeDirectory:
     # an equals sign inside an ssh:// URL does not separate a name
-    name, directory = (None, text) if is_remote(text) else _named(text)
+    name, directory = (None, text) if is_remote(text) else _split_name(text)
     if not directory:
         raise UsageError(f"--node {text!r} has no directory; check for an unset shell variable")
     return node_at(name, directory, sudo=sudo)
@@ -90,28 +91,50 @@ def node_at(name: str | None, directory: str, *, sudo: bool, option: str = "--no
     except (ContainerUrlError, SshUrlError) as error:
         raise UsageError(f"{option}: {error}") from None
     path = Path(expanded(directory))
+    _require_directory(path, directory, option)
+    if not _is_node(path):
+        path = _intended_directory(path, directory, option)
+    return NodeDirectory(path, name)
+
+
+def _require_directory(path: Path, written: str, option: str) -> None:
+    """Raise ``UsageError`` unless a path is a directory, or is closed to this user.
+
+    The message has a hint if the user has named an archive, or something that looks like a host.
+    """
     if _is_archive(path):
         raise UsageError(
             f"{option}: {path} is an archive. Unpack it, and name the directory of the node. "
             "For a bundle from `bundle collect`, use --bundle"
         )
-    found = directory_at(path)
-    if isinstance(found, Missing) and found.state is not State.DENIED:
-        is_like_host = is_host_name(directory.rpartition("@")[2])
-        otherwise = f". For a host, use ssh://{directory}" if is_like_host and ":" not in directory else ""
-        raise UsageError(f"{option}: {found.why}. Expected a node's Symphony directory with symphony.config{otherwise}")
-    if not _is_node(path) and (inside := _nodes_in(path)):
-        raise UsageError(
-            f"{option}: {directory} is not the directory of a node, but contains some. Use {option} for each: "
-            f"{', '.join(map(str, inside[:_MAX_NAMED]))}"
-        )
-    if not _is_node(path) and has_data(path, LOCAL):
-        from symphony_doctor.sources.discovery.local import configuration_of
+    status = directory_at(path)
+    if isinstance(status, Missing) and status.state is not State.DENIED:
+        _, _, without_user = written.rpartition("@")
+        looks_like_host = is_host_name(without_user) and ":" not in written
+        hint = f". For a host, use ssh://{written}" if looks_like_host else ""
+        raise UsageError(f"{option}: {status.why}. Expected a node's Symphony directory with symphony.config{hint}")
 
-        if (other := configuration_of(path)) is not None:
-            print_notice(printable(f"{option}: {directory} has the data of the node in {other}"))
-            path = other
-    return NodeDirectory(path, name)
+
+def _intended_directory(path: Path, written: str, option: str) -> Path:
+    """Return the directory that the user means with one that has no configuration files.
+
+    For the data directory of a node, that is the directory with its configuration. Otherwise the path stays as it is.
+    Raises ``UsageError`` for a directory whose subdirectories are nodes.
+    """
+    if nodes_inside := _nodes_in(path):
+        examples = ", ".join(map(str, nodes_inside[:_MAX_LISTED_NODES]))
+        raise UsageError(
+            f"{option}: {written} is not the directory of a node, but contains some. Use {option} for each: {examples}"
+        )
+    if not has_data(path, LOCAL):
+        return path
+    from symphony_doctor.sources.discovery.local import configuration_of
+
+    configuration_directory = configuration_of(path)
+    if configuration_directory is None:
+        return path
+    print_notice(printable(f"{option}: {written} has the data of the node in {configuration_directory}"))
+    return configuration_directory
 
 
 def _is_archive(path: Path) -> bool:
@@ -132,14 +155,14 @@ def _is_node(path: Path) -> bool:
 def _nodes_in(path: Path) -> list[Path]:
     """Return the sorted subdirectories that are nodes; none if the directory cannot be read."""
     try:
-        return sorted(each for each in path.iterdir() if _is_node(each))
+        return sorted(child for child in path.iterdir() if _is_node(child))
     except OSError:
         return []
 
 
 def new_node(text: str, *, sudo: bool) -> NodeDirectory:
     """Parse ``[NAME=]DIR`` for a node whose directory may not exist yet. Raises ``UsageError``."""
-    name, directory = (None, text) if is_remote(text) else _named(text)
+    name, directory = (None, text) if is_remote(text) else _split_name(text)
     if not directory:
         raise UsageError(f"{text!r} has no directory; check for an unset shell variable")
     if is_container(directory):
@@ -156,17 +179,18 @@ def node_directories(
 
     ``sudo`` needs a node that is not in a container, or ``has_peers``, which is true with ``--ssh``.
     """
-    found: list[NodeDirectory] = []
-    places: dict[str, str] = {}
+    nodes: list[NodeDirectory] = []
+    text_by_identity: dict[str, str] = {}
     for text in texts:
         node = _node(text, sudo=sudo)
-        place = node.identity
-        if place in places:
-            raise UsageError(f"--node: {text} and {places[place]} are the same directory")
-        if node.name is not None and any(node.name == other.name for other in found):
+        identity = node.identity
+        if identity in text_by_identity:
+            raise UsageError(f"--node: {text} and {text_by_identity[identity]} are the same directory")
+        if node.name is not None and any(node.name == other.name for other in nodes):
             raise UsageError(f"--node: two directories are named {node.name}")
-        places[place] = text
-        found.append(node)
-    if sudo and not has_peers and found and all(isinstance(node.host, ContainerHost) for node in found):
+        text_by_identity[identity] = text
+        nodes.append(node)
+    are_all_containers = bool(nodes) and all(isinstance(node.host, ContainerHost) for node in nodes)
+    if sudo and are_all_containers and not has_peers:
         raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes")
-    return tuple(found)
+    return tuple(nodes)

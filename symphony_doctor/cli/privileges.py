@@ -42,7 +42,7 @@ def _repairs_without_root(named: Iterable[str]) -> bool:
     if not os.path.exists(journal.default_directory(os.environ) / journal.NAME):  # noqa: PTH110 - it does not raise
         return False
     nodes = [new_node(text, sudo=False) for text in named if is_local_node(text)]
-    nodes = nodes or [found.node for found in _search_here().found]
+    nodes = nodes or [result.node for result in _search_here().found]
     return bool(nodes) and all(os.access(node.directory, os.R_OK | os.W_OK | os.X_OK) for node in nodes)
 
 
@@ -61,7 +61,8 @@ def command_with(option: str) -> str:
     has_pasted_error = typed[:1] == ["why"] and not all(map(_PLAIN_ARGUMENT.fullmatch, typed))
     if not typed or option in typed or has_pasted_error:
         return ""
-    typed.insert(typed.index("--") if "--" in typed else len(typed), option)
+    end_of_options = typed.index("--") if "--" in typed else len(typed)
+    typed.insert(end_of_options, option)
     return redact_message(shell_line(PROGRAM, *typed))
 
 

@@ -75,29 +75,35 @@ ALLOW_PAUSE: Final = Option(
 
 def change_options(*members: Option) -> OptionSet:
     """Return a decorator that adds these options and ``--journal``, and passes them as ``RepairOptions``."""
-    return OptionSet("options", _read, *members, JOURNAL)
+    return OptionSet("options", _read_repair_options, *members, JOURNAL)
 
 
-def _read(
+def _read_repair_options(
     yes_destructive: tuple[str, ...] = (),
     repair_creds: tuple[Path, ...] = (),
     services: tuple[str, ...] = (),
     **fields: Any,  # noqa: ANN401 - the options that need no conversion
 ) -> RepairOptions:
-    """Read the options; raise ``InputError`` for invalid credentials."""
+    """Convert the values of the options to ``RepairOptions``. Raises ``InputError`` for invalid credentials.
+
+    Warn of credentials files that other users can read.
+    """
     credentials = tuple(creds_file(path, "--repair-creds") for path in repair_creds)
     for line in exposure_warnings(credentials):
         print_notice(line)
-    fields |= {"temporary_keys": True} if fields.get("lasting_keys") else {}
+    if fields.get("lasting_keys"):
+        fields["temporary_keys"] = True  # --lasting-keys implies --temporary-keys
     fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
     options = RepairOptions(
         confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields
     )
-    carry(journal=("--journal", str(options.journal)) if options.journal else (), services=options.service_options)
+    # the commands that the doctor suggests must use the same journal and the same service commands
+    journal_option = ("--journal", str(options.journal)) if options.journal else ()
+    carry(journal=journal_option, services=options.service_options)
     return options
 
 
 def by_name(options: Iterable[str]) -> dict[str, str]:
     """Return the values of ``[NAME=]VALUE`` by name. A value without a name is the default, under the key ""."""
     matches = map(_NAMED.fullmatch, options)
-    return {found[1] or "": found[2] for found in matches if found}
+    return {match[1] or "": match[2] for match in matches if match}

@@ -7,7 +7,7 @@ import re
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -77,104 +77,178 @@ class Target(Struct, frozen=True):
         return self.timeout or 5.0
 
 
+class _NamedCluster(NamedTuple):
+    """The nodes and the login that the command line or the inventory name, before any search."""
+
+    directories: tuple[NodeDirectory, ...]
+    login_options: LoginOptions
+    from_inventory: InventoryTargets
+
+
 def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool = False) -> Request:
-    """Build the request from options, inventory and discovered nodes. Raises ``UsageError`` or ``InputError``.
+    """Build the request for evidence from the options, the inventory and the nodes that are discovered.
 
     With ``tries_ssh``, nodes that were found on this machine bring the peers that SSH can read without a question.
+    With ``is_for_change``, a place that times out can get more time. Raises ``UsageError`` or ``InputError``.
     """
     slow_reads = SlowReads(lambda line: print_notices([printable(line)])) if is_for_change else None
-    ssh = target.ssh
-    sudo = target.sudo
-    bundles = target.bundles
-    offline = target.offline
-    docker = target.docker and expanded(target.docker)
-    wanted = given = target.login
-    if offline and wanted.is_any:
-        raise UsageError("--offline cannot be used with --server, --creds, --nkey or --context")
-    if offline and target.urls:
-        raise UsageError("--offline cannot be used with --url")
-    public = tuple(dict.fromkeys(map(public_address, target.urls)))
+    _check_offline(target)
+    public_urls = tuple(dict.fromkeys(map(public_address, target.urls)))
     # the addresses in a bundle belong to another network, so connect only if servers or credentials are given
-    offline = offline or bool(bundles and not wanted.is_any)
-    loaded_inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
-    is_searched = target.local or docker is not None or target.kubernetes is not None
-    # if the command line selects the cluster, the inventory supplies only thresholds, mutes and extensions
-    is_named = bool(target.nodes or is_searched or given.servers or bundles)
-    if loaded_inventory is None or is_named:
-        taken = InventoryTargets()
-        directories = node_directories(target.nodes, sudo=sudo, has_peers=ssh is not None)
-    else:
-        taken = read_targets(loaded_inventory, sudo=sudo, has_peers=ssh is not None)
-        directories = taken.directories
-        wanted = wanted if offline else login_options_from(loaded_inventory, wanted)
-    ssh = _ssh_user(target, directories)
-    if any(isinstance(each.host, ContainerHost) for each in directories):
-        from symphony_doctor.sources.kubernetes.discovery import with_containers
+    offline = target.offline or bool(target.bundles and not target.login.is_any)
+    inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
 
-        directories = with_containers(directories, os.environ)
-    if is_searched:
-        directories = add_discovered(
-            directories, local=target.local, docker=docker, kubernetes=target.kubernetes, offline=offline
-        )
+    # find the nodes: those that are named, those that the options search for, or else those on this machine
+    directories, login_options, from_inventory = _named_cluster(target, inventory, offline=offline)
+    ssh_user = _ssh_user(target, directories)
+    directories = _with_searched_nodes(target, directories, offline=offline)
     unread_hosts: tuple[str, ...] = ()
-    if not (is_named or directories or taken.servers):
-        target, directories, unread_hosts = _discovered(target, wanted, tries_ssh=tries_ssh)
-    login = log_in(wanted, {} if offline else os.environ, named=bool(directories or bundles or taken.servers))
-    reached = () if offline else (*taken.servers, *login.servers)
-    if not (directories or reached or bundles or public or taken.urls):
-        raise NoClusterError(_without_cluster(loaded_inventory))
+    if not (_selects_cluster(target) or directories or from_inventory.servers):
+        target, directories, unread_hosts = _discover_cluster(target, login_options, tries_ssh=tries_ssh)
+
+    # find the servers and the credentials
+    has_nodes = bool(directories or target.bundles or from_inventory.servers)
+    login = log_in(login_options, {} if offline else os.environ, named=has_nodes)
+    servers = () if offline else (*from_inventory.servers, *login.servers)
+    if not (directories or servers or target.bundles or public_urls or from_inventory.urls):
+        raise NoClusterError(_no_cluster_message(inventory))
+
+    # with --ssh, add the nodes on the hosts of the routes
     ask_for_remote_sudo(directories, target.seconds)
-    if ssh is not None:
-        directories = with_peers(directories, reached, ssh, sudo=sudo, seconds=target.seconds, slow_reads=slow_reads)
-    if target.debug_pods is not None and not any(each.place.startswith(KUBERNETES) for each in directories):
-        raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
-    judging = loaded_inventory.judging if loaded_inventory is not None else DEFAULT_JUDGING
-    print_notices(
-        (*inventory_lines(loaded_inventory, judging, directories, reached, wanted.said, is_named=is_named), *login.said)
-    )
-    options = _options(target) | {"docker": docker, "offline": offline, "ssh": target.ssh if ssh is None else ssh}
+    if ssh_user is not None:
+        directories = with_peers(
+            directories, servers, ssh_user, sudo=target.sudo, seconds=target.seconds, slow_reads=slow_reads
+        )
+    _check_debug_pods(target, directories)
+
+    judging = inventory.judging if inventory is not None else DEFAULT_JUDGING
+    is_selected = _selects_cluster(target)
+    notices = inventory_lines(inventory, judging, directories, servers, login_options.origins, is_named=is_selected)
+    print_notices((*notices, *login.notices))
+    options = _effective_options(target, ssh_user, offline=offline)
     # only existence is checked here; the report names files that cannot be read or parsed
-    balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
+    load_balancers = tuple(dict.fromkeys(map(balancer_file, target.load_balancers)))
     return Request(
         directories=directories,
-        servers=reached,
+        servers=servers,
         credentials=login.credentials[0] if login.credentials else None,
         further_credentials=login.credentials[1:],
         network=not offline,
         seconds=target.seconds,
         extends_timeout=target.timeout is None,
         environment=dict(os.environ),
-        load_balancers=balancers or taken.load_balancers or labelled_in(directories),
-        logs=tuple(log_file(each) for each in target.logs) or taken.logs,
+        load_balancers=load_balancers or from_inventory.load_balancers or labelled_in(directories),
+        logs=tuple(map(log_file, target.logs)) or from_inventory.logs,
         tls=login.tls,
-        bundles=tuple(dict.fromkeys(bundles)),
+        bundles=tuple(dict.fromkeys(target.bundles)),
         samples=target.samples,
         interval=target.interval,
-        uis=() if offline else taken.uis,
-        urls=() if offline else public or taken.urls,
-        backups=taken.backups,
+        uis=() if offline else from_inventory.uis,
+        urls=() if offline else public_urls or from_inventory.urls,
+        backups=from_inventory.backups,
         judging=judging,
         debug_image=target.debug_pods,
         slow_reads=slow_reads,
         is_gentle=target.gentle and not offline,
         uses_seeds=not target.no_seeds,
-        options=_words(options | {"load-balancer": target.load_balancers}),
-        repeated=None if given.servers or bundles else _words(options | _in_full(options, target.logs)),
+        options=_as_arguments(options | {"load-balancer": target.load_balancers}),
+        repeated=_follow_up_arguments(target, options),
         unread_hosts=unread_hosts,
-        is_named=is_named or target.inventory is not None or target.profile is not None,
+        is_named=is_selected or target.inventory is not None or target.profile is not None,
     )
 
 
-def _discovered(
-    target: Target, wanted: LoginOptions, *, tries_ssh: bool
+def _check_offline(target: Target) -> None:
+    """Raise ``UsageError`` if ``--offline`` is combined with an option that needs the network."""
+    if target.offline and target.login.is_any:
+        raise UsageError("--offline cannot be used with --server, --creds, --nkey or --context")
+    if target.offline and target.urls:
+        raise UsageError("--offline cannot be used with --url")
+
+
+def _check_debug_pods(target: Target, directories: tuple[NodeDirectory, ...]) -> None:
+    """Raise ``UsageError`` for ``--debug-pods`` without a node in a pod."""
+    if target.debug_pods is not None and not any(node.place.startswith(KUBERNETES) for node in directories):
+        raise UsageError("--debug-pods is only for pods. Use --kubernetes or --node k8s://NAMESPACE/POD/DIR")
+
+
+def _has_search_option(target: Target) -> bool:
+    return target.local or target.docker is not None or target.kubernetes is not None
+
+
+def _selects_cluster(target: Target) -> bool:
+    """Tell whether the command line itself selects the cluster: by nodes, a search, servers or bundles."""
+    return bool(target.nodes or _has_search_option(target) or target.login.servers or target.bundles)
+
+
+def _docker_project(target: Target) -> str | None:
+    """Return the value of ``--docker``, with ``~`` expanded."""
+    return target.docker and expanded(target.docker)
+
+
+def _named_cluster(target: Target, inventory: LoadedInventory | None, *, offline: bool) -> _NamedCluster:
+    """Return the nodes and the login of the command line, or else those of the inventory.
+
+    If the command line selects the cluster, the inventory supplies only thresholds, mutes and extensions.
+    """
+    has_peers = target.ssh is not None
+    if inventory is None or _selects_cluster(target):
+        directories = node_directories(target.nodes, sudo=target.sudo, has_peers=has_peers)
+        return _NamedCluster(directories, target.login, InventoryTargets())
+    from_inventory = read_targets(inventory, sudo=target.sudo, has_peers=has_peers)
+    login_options = target.login if offline else login_options_from(inventory, target.login)
+    return _NamedCluster(from_inventory.directories, login_options, from_inventory)
+
+
+def _with_searched_nodes(
+    target: Target, directories: tuple[NodeDirectory, ...], *, offline: bool
+) -> tuple[NodeDirectory, ...]:
+    """Return the named nodes with the addresses of their containers, and the nodes that the options search for.
+
+    Those options are ``--local``, ``--docker`` and ``--kubernetes``.
+    """
+    if any(isinstance(node.host, ContainerHost) for node in directories):
+        from symphony_doctor.sources.kubernetes.discovery import with_containers
+
+        directories = with_containers(directories, os.environ)
+    if not _has_search_option(target):
+        return directories
+    return add_discovered(
+        directories, local=target.local, docker=_docker_project(target), kubernetes=target.kubernetes, offline=offline
+    )
+
+
+def _effective_options(target: Target, ssh_user: str | None, *, offline: bool) -> dict[str, Any]:
+    """Return the values of the options that lead to the cluster, with those that other options imply."""
+    ssh = target.ssh if ssh_user is None else ssh_user
+    return _option_values(target) | {"docker": _docker_project(target), "offline": offline, "ssh": ssh}
+
+
+def _follow_up_arguments(target: Target, options: dict[str, Any]) -> tuple[str, ...] | None:
+    """Return the options for a later command on the same cluster, which work from any directory.
+
+    Return ``None`` for bundles, and for servers, whose addresses can contain passwords.
+    """
+    if target.login.servers or target.bundles:
+        return None
+    return _as_arguments(options | _follow_up_overrides(options, target.logs))
+
+
+def _discover_cluster(
+    target: Target, login_options: LoginOptions, *, tries_ssh: bool
 ) -> tuple[Target, tuple[NodeDirectory, ...], tuple[str, ...]]:
-    """Find the nodes of a command that names none. Return their target, them, and the hosts on which SSH has failed."""
-    found = discover(wanted, offline=target.offline, seconds=target.seconds)
-    nodes = tuple(each.node for each in found)
+    """Find the nodes of a command that names none: on this machine and, with ``tries_ssh``, on the hosts of its peers.
+
+    Return three values: the target, which gains ``--ssh`` if peers are read; the nodes; and the hosts on which SSH has
+    failed.
+    """
+    results = discover(login_options, offline=target.offline, seconds=target.seconds)
+    nodes = tuple(result.node for result in results)
     peers = UnaskedPeers()
-    if tries_ssh and nodes and target.ssh is None and not target.offline:
+    may_try_ssh = tries_ssh and target.ssh is None and not target.offline
+    if nodes and may_try_ssh:
         peers = try_peers(nodes, sudo=target.sudo, seconds=target.seconds)
-    print_found(found, peers)
+    print_found(results, peers)
     if peers.nodes:
         # the commands that the report offers must reach the same nodes
         target = replace(target, ssh="", sudo=peers.sudo)
@@ -182,18 +256,18 @@ def _discovered(
     return target, (*nodes, *peers.nodes), peers.unread
 
 
-def _without_cluster(loaded_inventory: LoadedInventory | None) -> str:
+def _no_cluster_message(loaded_inventory: LoadedInventory | None) -> str:
     """Return the error of a command without a cluster. If only root can find a node here, it offers ``--sudo``.
 
     If kubectl is set up, it offers ``--kubernetes``. Only that option lets the doctor query an API server.
     """
-    as_root = command_with_sudo()
-    if as_root and has_node_here():
-        return f"No cluster specified, and only root can look for a node here. Run:\n  {as_root}"
+    sudo_command = command_with_sudo()
+    if sudo_command and has_node_here():
+        return f"No cluster specified, and only root can look for a node here. Run:\n  {sudo_command}"
     if loaded_inventory is not None or not _has_kubectl():
         return no_cluster_error(loaded_inventory)
-    in_pods = command_with("--kubernetes")
-    offer = f"run:\n  {in_pods}" if in_pods else "add --kubernetes."
+    kubernetes_command = command_with("--kubernetes")
+    offer = f"run:\n  {kubernetes_command}" if kubernetes_command else "add --kubernetes."
     return (
         f"No cluster specified and no node found here. If Symphony runs in Kubernetes, {offer}\n"
         "Otherwise use --node or --server, which --help explains"
@@ -217,10 +291,10 @@ def _ssh_user(target: Target, named: tuple[NodeDirectory, ...]) -> str | None:
 def cluster_options(target: Target) -> tuple[str, ...]:
     """Return the options that lead every other command to the same cluster, without the logins in URLs."""
     servers = tuple(re.sub(r"[^,/]*@", "", urls) for urls in target.login.servers)
-    return _words(_options(target) | {"server": servers, "offline": False, "url": (), "debug-pods": None})
+    return _as_arguments(_option_values(target) | {"server": servers, "offline": False, "url": (), "debug-pods": None})
 
 
-def _options(target: Target) -> dict[str, Any]:
+def _option_values(target: Target) -> dict[str, Any]:
     login = target.login
     return {
         "node": target.nodes, "local": target.local, "docker": target.docker, "kubernetes": target.kubernetes,
@@ -231,21 +305,29 @@ def _options(target: Target) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _in_full(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, object]:
+def _follow_up_overrides(options: Mapping[str, Any], logs: tuple[str, ...]) -> dict[str, object]:
     """Return the overrides for a follow-up command: absolute paths, and no ``--offline``, as it needs the servers."""
-    paths = {name: each.absolute() for name, each in options.items() if isinstance(each, Path)}
+    paths = {name: value.absolute() for name, value in options.items() if isinstance(value, Path)}
     return paths | {
-        "creds": tuple(each.absolute() for each in options["creds"]),
+        "creds": tuple(path.absolute() for path in options["creds"]),
         "node": tuple(map(in_full, options["node"])),
         "log": tuple(map(in_full, logs)),
         "offline": False,
     }
 
 
-def _words(options: Mapping[str, object]) -> tuple[str, ...]:
-    """Return options as they are written on a command line."""
-    values = (
-        (name, each) for name, value in options.items() for each in (value if isinstance(value, tuple) else (value,))
-    )
-    given = ((name, each) for name, each in values if each is not None and each is not False)
-    return tuple(word for name, each in given for word in (f"--{name}", "" if each is True else str(each)) if word)
+def _as_arguments(options: Mapping[str, object]) -> tuple[str, ...]:
+    """Return options as they are written on a command line.
+
+    A tuple repeats its option. ``None`` and ``False`` omit it. ``True`` and an empty text give the option alone.
+    """
+    arguments: list[str] = []
+    for name, setting in options.items():
+        values = setting if isinstance(setting, tuple) else (setting,)
+        for value in values:
+            if value is None or value is False:
+                continue
+            arguments.append(f"--{name}")
+            if value is not True and str(value):
+                arguments.append(str(value))
+    return tuple(arguments)

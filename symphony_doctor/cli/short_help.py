@@ -68,15 +68,16 @@ def add_short_help(command: click.Command, name: str) -> None:
             click.echo(short_help(context, name))
             context.exit()
 
-    if any("-h" in parameter.opts for parameter in command.params):
+    has_option_already = any("-h" in parameter.opts for parameter in command.params)
+    if has_option_already:
         return
     help_text = "Show the common options and examples, and exit."
     command.params.append(
         click.Option(["-h"], is_flag=True, is_eager=True, expose_value=False, callback=show, help=help_text)
     )
     if isinstance(command, click.Group):
-        for word, inner in command.commands.items():
-            add_short_help(inner, f"{name} {word}")
+        for word, subcommand in command.commands.items():
+            add_short_help(subcommand, f"{name} {word}")
 
 
 def short_help(context: click.Context, name: str) -> str:
@@ -85,16 +86,19 @@ def short_help(context: click.Context, name: str) -> str:
     description = inspect.cleandoc(command.help or "")
     usage = " ".join(["Usage: symphony-doctor", name, *command.collect_usage_pieces(context)])
     head = [*textwrap.wrap(usage, WIDTH, subsequent_indent="    "), *textwrap.wrap(_first_sentence(description), WIDTH)]
+    options_title = "Common options" if name in COMMON_OPTIONS else "Options"
+    full_help_command = shell_line(PROGRAM, *name.split(), "--help")
     tail = [
         *_section("Commands", _subcommands(command)),
-        *_section("Common options" if name in COMMON_OPTIONS else "Options", _options(context, name)),
+        *_section(options_title, _options(context, name)),
         "",
-        f"`{shell_line(PROGRAM, *name.split(), '--help')}` has the details and all options.",
+        f"`{full_help_command}` has the details and all options.",
     ]
+    rows_for_examples = ROWS - len(head) - len(tail)
     examples = ["", "Examples:"]
     for example in _examples(description):
-        lines = _continued(example)
-        if len(head) + len(examples) + len(lines) + len(tail) <= ROWS:
+        lines = _wrap_command(example)
+        if len(examples) + len(lines) <= rows_for_examples:
             examples += lines
     return "\n".join([*head, *examples, *tail])
 
@@ -109,7 +113,7 @@ def _examples(description: str) -> list[str]:
     return [line.strip() for line in re.sub(r" ?\\?\n {3,}", " ", "".join(block)).splitlines()]
 
 
-def _continued(example: str) -> list[str]:
+def _wrap_command(example: str) -> list[str]:
     """Break a command into lines that a shell joins again."""
     if len(f"  {example}") <= WIDTH:
         return [f"  {example}"]
@@ -130,14 +134,17 @@ def _subcommands(command: click.Command) -> list[tuple[str, str]]:
 
 
 def _options(context: click.Context, name: str) -> list[tuple[str, str]]:
-    rows = {}
+    """Return the usage and a short text for each common option of a command; for all, if it has no such list."""
+    rows_by_flag = {}
     for parameter in context.command.params:
         record = parameter.get_help_record(context)
         if record is not None and isinstance(parameter, click.Option) and parameter.opts != ["-h"]:
-            rows[max(parameter.opts, key=len)] = (record[0], _first_sentence(record[1]))
+            usage, text = record
+            long_flag = max(parameter.opts, key=len)
+            rows_by_flag[long_flag] = (usage, _first_sentence(text))
     if name not in COMMON_OPTIONS:
-        return list(rows.values())
-    return [_BRIEF.get(flag, rows[flag]) for flag in COMMON_OPTIONS[name].split()]
+        return list(rows_by_flag.values())
+    return [_BRIEF.get(flag, rows_by_flag[flag]) for flag in COMMON_OPTIONS[name].split()]
 
 
 def _section(title: str, rows: list[tuple[str, str]]) -> Iterator[str]:

@@ -70,7 +70,8 @@ class SuggestingGroup(click.Group):
         """Find the command that the first argument names. Raises ``click.UsageError``."""
         names = self.list_commands(ctx)
         if args and args[0] not in names and not args[0].startswith("-") and not ctx.resilient_parsing:
-            meant = _command_for(args[0], "" if self.name == "symphony-doctor" else self.name or "", names)
+            group = "" if self.name == "symphony-doctor" else self.name or ""
+            meant = _command_for(args[0], group, names)
             hint = f"Did you mean {meant}?" if meant else f"Commands: {', '.join(names)}."
             raise click.UsageError(f"Unknown command {args[0]!r}. {hint}", ctx)
         return super().resolve_command(ctx, args)
@@ -80,34 +81,35 @@ def _command_for(typed: str, group: str, names: Sequence[str]) -> str | None:
     """Return the command line for a synonym, a misspelt word, or the code of a check or an error."""
     import difflib
 
-    if group in _FOR_A_CHECK and re.fullmatch(r"[A-Za-z]{2,5}[0-9]{3}", typed):
+    is_check_code = re.fullmatch(r"[A-Za-z]{2,5}[0-9]{3}", typed)
+    if is_check_code and group in _FOR_A_CHECK:
         return f"{_FOR_A_CHECK[group]} {typed}"
-    if not group and re.fullmatch(r"10[0-9]{3}", typed):
+    is_jetstream_error_code = re.fullmatch(r"10[0-9]{3}", typed)
+    if is_jetstream_error_code and not group:
         return f"why {typed}"
-    commands = {name: f"{group} {name}".strip() for name in names}
-    for command, words in SYNONYMS.get(group, {}).items():
-        commands |= dict.fromkeys(words.split(), command)
-    nearest = difflib.get_close_matches(typed.lower(), commands, 1, cutoff=0.65)
-    return commands[nearest[0]] if nearest else None
+    command_by_word = {name: f"{group} {name}".strip() for name in names}
+    for command, synonyms in SYNONYMS.get(group, {}).items():
+        command_by_word |= dict.fromkeys(synonyms.split(), command)
+    nearest = difflib.get_close_matches(typed.lower(), command_by_word, 1, cutoff=0.65)
+    return command_by_word[nearest[0]] if nearest else None
 
 
 def with_suggestion(error: click.NoSuchOption) -> click.UsageError:
-    """Return the error for an unknown option with one suggestion, if it has any."""
+    """Return the error for an unknown option with one hint or one similar option; unchanged if there is neither."""
     import difflib
 
     typed = error.option_name
     context = error.ctx
-    flags: set[str] = set()
-    for parameter in context.command.params if context is not None else ():
-        flags.update(parameter.opts)
-    if typed in {"--format", "-o"} and "--json" in flags:
+    has_json_option = context is not None and any("--json" in parameter.opts for parameter in context.command.params)
+    is_before_command = context is not None and context.parent is None
+    if typed in {"--format", "-o"} and has_json_option:
         hint = "This command prints text, or JSON with --json."
-    elif typed == "--output" and "--json" in flags:
+    elif typed == "--output" and has_json_option:
         hint = "This command prints its result. To write a file, add > FILE."
     elif error.possibilities:
         nearest = max(error.possibilities, key=lambda flag: difflib.SequenceMatcher(None, typed, flag).ratio())
         return click.NoSuchOption(typed, possibilities=[nearest], ctx=context)
-    elif context is not None and context.parent is None:
+    elif is_before_command:
         hint = f"Options follow the command, as in {doctor_command('run', typed)}."
     else:
         return error

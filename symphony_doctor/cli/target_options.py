@@ -70,11 +70,14 @@ def _read_target(**options: Any) -> Target:  # noqa: ANN401 - the fields of the 
 
 
 def _has_local_node(target: Target) -> bool:
+    """Tell whether a command will read a node on this machine, so that ``--sudo`` must make the doctor root."""
     if target.local or target.docker is not None or any(map(is_local_node, target.nodes)):
         return True
-    if target.nodes or target.kubernetes is not None or target.login.servers or target.bundles:
+    names_only_other_places = target.nodes or target.kubernetes is not None or target.login.servers or target.bundles
+    if names_only_other_places:
         return False
-    if target.inventory is not None and not os.access(target.inventory, os.R_OK):
+    is_inventory_unreadable = target.inventory is not None and not os.access(target.inventory, os.R_OK)
+    if is_inventory_unreadable:
         return has_node_here()
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory, is_quiet=True)
     nodes = inventory.choice.value("nodes").values() if inventory is not None else ()
@@ -151,7 +154,11 @@ RUNNING_CLUSTER: Final = NODES.plus(*INVENTORY, NO_SEEDS)
 
 
 def evidence_options(*, samples: int) -> OptionSet:
-    """Return all options that select evidence. ``samples`` is the default of ``--samples``."""
+    """Return a decorator that adds all options that select evidence, and passes them to the command as ``target``.
+
+    Besides the running cluster, these are public addresses, load balancers, logs and bundles. ``samples`` is the
+    default of ``--samples``.
+    """
     return RUNNING_CLUSTER.plus(
         DEBUG_PODS,
         URL,

@@ -37,13 +37,14 @@ class _Time(click.ParamType[str]):
     name = "time"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Validate a time. If it names no zone and this machine is not in UTC, print which zone is assumed."""
         try:
-            found = read_time(str(value), time.time())
+            parsed = read_time(str(value), time.time())
         except TimeError as error:
             self.fail(f"{value!r} is not a valid time. {str(error) or _TIMES}", param, ctx)
         is_completing = ctx is not None and ctx.resilient_parsing
-        if found.is_zone_assumed and time.localtime(found.start).tm_gmtoff and not is_completing:
-            print_notice(_zone_notice(trimmed(str(value)), found.start))
+        if parsed.is_zone_assumed and time.localtime(parsed.start).tm_gmtoff and not is_completing:
+            print_notice(_zone_notice(trimmed(str(value)), parsed.start))
         return str(value)
 
 
@@ -62,11 +63,11 @@ def last_second(context: click.Context, option: click.Parameter, text: str | Non
     """Return the end of a time: a day or a minute includes all that began in it."""
     if text is None:
         return None
-    found = read_time(text, time.time())
-    if found.form is TimeForm.NUMBER:
+    parsed = read_time(text, time.time())
+    if parsed.form is TimeForm.NUMBER:
         # it may be a year or a count, and the wrong backup would be restored
         raise click.BadParameter(f"{text!r} is not a valid time. {_TIMES}", context, option)
-    return datetime.fromtimestamp(found.start // 1 + found.precision - 1, UTC)
+    return datetime.fromtimestamp(parsed.start // 1 + parsed.precision - 1, UTC)
 
 
 def join_pasted_times(arguments: Sequence[str]) -> list[str]:
@@ -76,11 +77,13 @@ def join_pasted_times(arguments: Sequence[str]) -> list[str]:
     while position < len(joined) and joined[position] != "--":
         flag, equals, value = joined[position].partition("=")
         if flag in TIME_FLAGS:
-            first = position if equals else position + 1
-            words = [value, *joined[first + 1 :]] if equals else joined[first:]
-            end = first + _words_of_time(words[:_MAX_WORDS])
-            if end > first + 1:
-                joined[first:end] = [" ".join(joined[first:end])]
+            # the time begins in the same argument with --since=2026-12-30, else in the next one
+            start = position if equals else position + 1
+            words = [value, *joined[start + 1 :]] if equals else joined[start:]
+            word_count = _words_of_time(words[:_MAX_WORDS])
+            if word_count > 1:
+                end = start + word_count
+                joined[start:end] = [" ".join(joined[start:end])]
         position += 1
     return joined
 

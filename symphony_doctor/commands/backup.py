@@ -109,24 +109,25 @@ def save(
 
     encryption = encryption_of(recipients, passphrase_file)
     request = request_of(target, is_for_change=True)
-    directory = directory or _required(request.backups)
-    wanted = backup_save.SaveRequest(directory.absolute(), encryption, Retention(**keep) if keep else None, exclude)
+    directory = directory or _require_directory(request.backups)
+    retention = Retention(**keep) if keep else None
+    save_request = backup_save.SaveRequest(directory.absolute(), encryption, retention, exclude)
     session = open_session(request, options, is_json=is_json, needs_terminal=True)
-    document = run_interruptible(backup_save.save(wanted, session))
+    document = run_interruptible(backup_save.save(save_request, session))
     if is_json:
         write_json(document, session.dialogue.secrets)
     return 0 if document["whole"] else 1
 
 
-def _required(directory: Path | None) -> Path:
+def _require_directory(directory: Path | None) -> Path:
     if directory is None:
         raise UsageError("specify DIR, or set `backups` in the inventory")
     return directory
 
 
-def _of_inventory() -> Path:
+def _directory_of_inventory() -> Path:
     inventory = load_inventory(None, None, none=False)
-    return _required(inventory.backups if inventory is not None else None)
+    return _require_directory(inventory.backups if inventory is not None else None)
 
 
 @command.command("list")
@@ -145,9 +146,11 @@ def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str,
     from symphony_doctor.backup.save.text import list_lines, list_row
     from symphony_doctor.sources.backups import list_backups
 
-    rows = [list_row(each, accounts, streams) for each in list_backups(directory or _of_inventory())][::-1]
+    backups = list_backups(directory or _directory_of_inventory())
+    rows = [list_row(backup, accounts, streams) for backup in backups]
+    rows.reverse()
     _print({"backups": rows} if is_json else list_lines(rows))
-    return 0 if any(each["streams"] for each in rows) else 1
+    return 0 if any(row["streams"] for row in rows) else 1
 
 
 @command.command("inspect")
@@ -155,7 +158,7 @@ def list_(directory: Path | None, accounts: tuple[str, ...], streams: tuple[str,
 @backup_restore.AT
 @click.option("--accounts", "is_brief", is_flag=True, help="List only the accounts, without their streams.")
 @JSON
-def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_json: bool) -> int:
+def inspect(directory: Path | None, latest_time: datetime | None, *, is_brief: bool, is_json: bool) -> int:
     """List the contents of a backup. DIR is its folder, or a directory whose newest complete backup is used.
 
     \b
@@ -168,12 +171,16 @@ def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_j
     from symphony_doctor.backup.save.text import contents_lines, summary
     from symphony_doctor.sources.backups import all_folders, open_backup
 
-    directory = directory or _of_inventory()
-    backup = open_backup(directory, at)
-    carry(backup=(str(backup.folder),))
-    others = [each for each in all_folders(directory) if each != backup.folder]
-    document = {**summary(backup), "others": [*map(str, others)], "manifest": msgspec.to_builtins(backup.manifest)}
-    _print(document if is_json else contents_lines(backup, others, is_detailed=not is_brief))
+    directory = directory or _directory_of_inventory()
+    backup = open_backup(directory, latest_time)
+    carry(backup=(str(backup.folder),))  # the commands that the doctor suggests must name the same backup
+    other_folders = [folder for folder in all_folders(directory) if folder != backup.folder]
+    document = {
+        **summary(backup),
+        "others": [*map(str, other_folders)],
+        "manifest": msgspec.to_builtins(backup.manifest),
+    }
+    _print(document if is_json else contents_lines(backup, other_folders, is_detailed=not is_brief))
     return 0 if backup.manifest.is_whole else 1
 
 
@@ -187,7 +194,7 @@ def inspect(directory: Path | None, at: datetime | None, *, is_brief: bool, is_j
 @JSON
 def verify(
     directory: Path | None,
-    at: datetime | None,
+    latest_time: datetime | None,
     passphrase_file: Path | None,
     key: Path | None,
     *,
@@ -209,11 +216,13 @@ def verify(
     from symphony_doctor.backup.saved_gaps import find_gaps
     from symphony_doctor.sources.backups import open_backup
 
-    directory = directory or _of_inventory()
-    backup = open_backup(directory, at)
-    carry(backup=(str(backup.folder),))
+    directory = directory or _directory_of_inventory()
+    backup = open_backup(directory, latest_time)
+    carry(backup=(str(backup.folder),))  # the commands that the doctor suggests must name the same backup
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
+
+    # the further tests need intact files
     tests_identity = bool(passphrase_file or key or ask_passphrase) and not damaged
     identity_error = _test_identity(backup, key, passphrase_file) if tests_identity else ""
     gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
@@ -224,8 +233,11 @@ def verify(
         trial = run_interruptible(restore_trial.restore_test(backup, gaps))
         document["restore_test"] = trial.document()
         gaps = trial.gaps
+
     document["gaps"] = reasons_document(gaps)
-    lines = [*verified_lines(backup, damaged, gaps), *(trial.lines(backup) if trial else ())]
+    lines = list(verified_lines(backup, damaged, gaps))
+    if trial:
+        lines += trial.lines(backup)
     if tests_identity:
         document["identity_test"] = {"passed": not identity_error, "error": identity_error or None}
         # a failure is the last line, and a success does not hide the verdict
@@ -254,4 +266,6 @@ def _test_identity(backup: Backup, key_file: Path | None, passphrase_file: Path 
 
 
 def _print(output: dict[str, Any] | Iterable[str]) -> None:
-    print_document((json.dumps(output, indent=2) if isinstance(output, dict) else printable("\n".join(output))) + "\n")
+    """Print a dictionary as JSON, and lines as text that is safe for a terminal."""
+    text = json.dumps(output, indent=2) if isinstance(output, dict) else printable("\n".join(output))
+    print_document(text + "\n")

@@ -31,6 +31,8 @@ from symphony_doctor.cli.user_path import UserPath
 from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.invocation import carry
 from symphony_doctor.errors import UsageError
+from symphony_doctor.sources.node.directory import NodeDirectory
+from symphony_doctor.sources.remote.host import is_remote, parse
 
 if TYPE_CHECKING:
     from symphony_doctor.changes.session import ChangeSession
@@ -38,7 +40,12 @@ if TYPE_CHECKING:
 
 
 AT: Final = Option(
-    "--at", metavar="TIME", type=TIME, callback=last_second, help="Use the last backup up to this time (UTC) or age."
+    "--at",
+    "latest_time",
+    metavar="TIME",
+    type=TIME,
+    callback=last_second,
+    help="Use the last backup up to this time (UTC) or age.",
 )
 ACCOUNTS: Final = Option(
     "--account", "accounts", multiple=True, metavar="NAME", help="Only this account, by name or key (repeatable)."
@@ -67,7 +74,7 @@ _KEYS: Final = Option("--keys", multiple=True, metavar="PATTERN", help="Only the
 @JSON
 def restore(
     directory: Path | None,
-    at: datetime | None,
+    latest_time: datetime | None,
     accounts: tuple[str, ...],
     streams: tuple[str, ...],
     keys: tuple[str, ...],
@@ -93,11 +100,12 @@ def restore(
     from symphony_doctor.workflows.backup import restore as workflow
     from symphony_doctor.workflows.backup.keys import KeyCommand
 
-    if (keys or missing) and (options.confirmed or deleted_accounts):
+    restores_only_keys = bool(keys or missing)
+    if restores_only_keys and (options.confirmed or deleted_accounts):
         raise UsageError("--keys and --missing cannot be used with --yes-destructive or --deleted-accounts")
-    session, backup = _open(directory, at, target, options, is_json)
+    session, backup = _open_session_and_backup(directory, latest_time, target, options, is_json)
     selection = Selection(accounts, streams, options.confirmed, deleted_accounts)
-    if keys or missing:
+    if restores_only_keys:
         return run_interruptible(KeyCommand(session, backup, keys, missing).run(selection))
     return run_interruptible(workflow.restore(backup, selection, session))
 
@@ -121,21 +129,28 @@ def diff(accounts: tuple[str, ...], streams: tuple[str, ...], keys: tuple[str, .
     from symphony_doctor.backup.restore.plan import Selection
     from symphony_doctor.workflows.backup.keys import KeyCommand
 
-    return run_interruptible(KeyCommand(*_open(**others), keys, is_diff=True).run(Selection(accounts, streams)))
+    session, backup = _open_session_and_backup(**others)
+    key_command = KeyCommand(session, backup, keys, is_diff=True)
+    return run_interruptible(key_command.run(Selection(accounts, streams)))
 
 
-def _open(
-    directory: Path | None, at: datetime | None, target: Target, options: RepairOptions, is_json: bool
+def _open_session_and_backup(
+    directory: Path | None, latest_time: datetime | None, target: Target, options: RepairOptions, is_json: bool
 ) -> tuple[ChangeSession, Backup]:
+    """Open a session for changes to the cluster, and the backup to use: the last one up to the time of ``--at``.
+
+    Without ``directory``, take ``backups`` of the inventory. Raises ``UsageError`` if that is missing too.
+    """
     from symphony_doctor.sources.backups import open_backup
     from symphony_doctor.workflows.sessions import open_session
 
     request = request_of(target, is_for_change=True)
-    if (directory := directory or request.backups) is None:
+    directory = directory or request.backups
+    if directory is None:
         raise UsageError("no backup specified. Give DIR, or set `backups` in the inventory")
     session = open_session(request, options, is_json=is_json)
-    backup = open_backup(directory, at)
-    carry(backup=(str(backup.folder),))
+    backup = open_backup(directory, latest_time)
+    carry(backup=(str(backup.folder),))  # the commands that the doctor suggests must name the same backup
     return session, backup
 
 
@@ -153,7 +168,7 @@ def restore_node(
     directory: Path,
     node: str,
     target: str,
-    at: datetime | None,
+    latest_time: datetime | None,
     key: Path | None,
     passphrase_file: Path | None,
     sudo: bool,
@@ -172,25 +187,31 @@ def restore_node(
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.operations.shell import shell_of
     from symphony_doctor.sources.backups import open_backup
-    from symphony_doctor.sources.node.directory import NodeDirectory
-    from symphony_doctor.sources.remote.host import is_remote, parse
     from symphony_doctor.sources.request import Request
     from symphony_doctor.workflows.backup import restore as workflow
     from symphony_doctor.workflows.sessions import open_session
 
     if sudo and not is_remote(target):
         use_local_sudo()
-    carry(cluster=(*(("--node", target) if is_remote(target) else ()), *(("--sudo",) if sudo else ())))
-    backup = open_backup(directory, at)
+    # the commands that the doctor suggests must reach the same node, and name the same backup
+    node_option = ("--node", target) if is_remote(target) else ()
+    sudo_option = ("--sudo",) if sudo else ()
+    carry(cluster=(*node_option, *sudo_option))
+    backup = open_backup(directory, latest_time)
     carry(backup=(str(backup.folder),))
+    shell = shell_of(node, _target_directory(target, node, sudo=sudo), os.environ, "")
+    session = open_session(Request(environment=os.environ), options, is_json=is_json)
+    read_secret = partial(secret_for, backup.manifest.identity, key, passphrase_file)
+    return run_interruptible(workflow.restore_node(backup, read_secret, shell, session))
+
+
+def _target_directory(target: str, node: str, *, sudo: bool) -> NodeDirectory:
+    """Parse the argument TARGET, a local path or an SSH URL with a directory. Raises ``UsageError``."""
     try:
         host, path = parse(target, sudo=sudo) if is_remote(target) else (None, Path(target).absolute())
     except ValueError as error:
         raise UsageError(f"TARGET: {error}") from None
-    place = NodeDirectory(path, node, host=host)
-    if place.is_only_host:
+    directory = NodeDirectory(path, node, host=host)
+    if directory.is_only_host:
         raise UsageError(f"TARGET: {target!r} has no directory. Expected ssh://[USER@]HOST[:PORT]/DIR")
-    shell = shell_of(node, place, os.environ, "")
-    session = open_session(Request(environment=os.environ), options, is_json=is_json)
-    secret = partial(secret_for, backup.manifest.identity, key, passphrase_file)
-    return run_interruptible(workflow.restore_node(backup, secret, shell, session))
+    return directory

@@ -27,48 +27,62 @@ from symphony_doctor.terminal.prose import print_notice
 
 if TYPE_CHECKING:
     from symphony_doctor.bundles.manifest import Manifest, Omitted
+    from symphony_doctor.sources.bundle import Bundle
     from symphony_doctor.workflows.bundle import WrittenBundle
 
 
-def made_lines(made: WrittenBundle) -> Iterator[str]:
-    """Say what could not be had, what is not in the bundle, what must not be sent, and where it was written."""
-    yield from map(printable, made.lacking)
-    for each in made.manifest.left_out:
-        yield _left_out(each)
-    if made.names is not None:
-        yield f"the real names are in {made.names}; do not send this file"
-    yield f"Created {made.path} ({made.path.stat().st_size:,} bytes). Check it with `bundle verify`. Diagnose it with:"
+def made_lines(bundle: WrittenBundle) -> Iterator[str]:
+    """Yield the notices about a new bundle: missing evidence, omitted files, the file of real names, its path."""
+    yield from map(printable, bundle.lacking)
+    for omitted in bundle.manifest.left_out:
+        yield _omission_line(omitted)
+    if bundle.names is not None:
+        yield f"the real names are in {bundle.names}; do not send this file"
+    file_size = bundle.path.stat().st_size
+    yield f"Created {bundle.path} ({file_size:,} bytes). Check it with `bundle verify`. Diagnose it with:"
 
 
 def content_lines(manifest: Manifest) -> Iterator[str]:
-    """Show a manifest: who made it, then all files as a tree, each with its size and what it was made of."""
-    made = datetime.fromtimestamp(manifest.made_at, UTC).isoformat(timespec="seconds")
+    """Yield the listing of a bundle: its origin, its files as a tree, their total size, and the omitted files."""
+    created = datetime.fromtimestamp(manifest.made_at, UTC).isoformat(timespec="seconds")
     yield printable(
-        f"created {made} on {manifest.host} with symphony-doctor {manifest.doctor_version}, schema {manifest.schema}"
+        f"created {created} on {manifest.host} with symphony-doctor {manifest.doctor_version}, schema {manifest.schema}"
     )
-    yield printable(f"nodes: {', '.join(manifest.nodes) or 'none'}")
-    every = sorted(manifest.files, key=lambda entry: entry.name.split("/"))
-    rows = [(2 * each.name.count("/"), each.name.rpartition("/")[2]) for each in every]
-    width = max((depth + len(name) for depth, name in rows), default=0)
-    folders: set[str] = set()
-    for each, (depth, name) in zip(every, rows, strict=True):
-        above = each.name.split("/")[:-1]
-        for level, folder in enumerate(above):
-            path = "/".join(above[: level + 1])
-            if path not in folders:
-                folders.add(path)
-                size = sum(file.size for file in every if file.name.startswith(f"{path}/"))
-                yield printable(f"{size:>14,}  {'  ' * level}{folder}/")
-        origin = f"  {each.origin}" if each.origin else ""
-        yield printable(f"{each.size:>14,}  {' ' * depth}{name:{width - depth}}{origin}").rstrip()
-    yield f"{sum(each.size for each in every):>14,}  total"
+    nodes = ", ".join(manifest.nodes) or "none"
+    yield printable(f"nodes: {nodes}")
+    yield from _tree_lines(manifest)
+    total_size = sum(file.size for file in manifest.files)
+    yield f"{total_size:>14,}  total"
     for omitted in manifest.left_out:
-        yield printable(_left_out(omitted))
+        yield printable(_omission_line(omitted))
 
 
-def _left_out(each: Omitted) -> str:
-    size = f", {each.size:,} bytes" if each.size else ""
-    return f"not included: {each.name}{size} ({each.why})"
+def _tree_lines(manifest: Manifest) -> Iterator[str]:
+    """Yield a line for each folder and file of a bundle, with its size. A file also has its origin, in one column."""
+    files = sorted(manifest.files, key=lambda file: file.name.split("/"))
+    width = max((len(_indented_name(file.name)) for file in files), default=0)
+    listed_folders: set[str] = set()
+    for file in files:
+        *folders, _ = file.name.split("/")
+        for depth in range(1, len(folders) + 1):
+            folder = "/".join(folders[:depth])
+            if folder not in listed_folders:
+                listed_folders.add(folder)
+                folder_size = sum(other.size for other in files if other.name.startswith(f"{folder}/"))
+                yield printable(f"{folder_size:>14,}  {_indented_name(folder)}/")
+        origin = f"  {file.origin}" if file.origin else ""
+        yield printable(f"{file.size:>14,}  {_indented_name(file.name):{width}}{origin}").rstrip()
+
+
+def _indented_name(path: str) -> str:
+    """Return the last part of a path, indented by its depth."""
+    *folders, name = path.split("/")
+    return "  " * len(folders) + name
+
+
+def _omission_line(omitted: Omitted) -> str:
+    size = f", {omitted.size:,} bytes" if omitted.size else ""
+    return f"not included: {omitted.name}{size} ({omitted.why})"
 
 
 _FILE = click.argument("file", type=UserPath())
@@ -133,17 +147,17 @@ def collect(
     if profiles and (anonymize or not request.network):
         why = "--anonymize: profiles name accounts and streams" if anonymize else "--offline"
         raise UsageError(f"--profiles cannot be used with {why}")
-    start = read_time(since, time.time()).start if since is not None else None
-    if start is not None and start > time.time():
+    log_start = read_time(since, time.time()).start if since is not None else None
+    if log_start is not None and log_start > time.time():
         raise UsageError(f"--since: {since!r} is in the future. A time without a zone is in UTC")
-    options = BundleOptions(size("--max-size", max_size), frozenset(excluded), start, anonymize, profiles)
+    options = BundleOptions(size("--max-size", max_size), frozenset(excluded), log_start, anonymize, profiles)
     if output is not None:
         check_writable(output)
     warn_of_suffix(output, "a .tar.gz archive")
-    made = run_interruptible(make_bundle(request, output, options))
-    for line in made_lines(made):
+    bundle = run_interruptible(make_bundle(request, output, options))
+    for line in made_lines(bundle):
         print_notice(line)
-    click.echo(shell_line("symphony-doctor", "run", "--bundle", str(made.path)))
+    click.echo(shell_line("symphony-doctor", "run", "--bundle", str(bundle.path)))
     return 0
 
 
@@ -174,29 +188,41 @@ def verify(file: Path) -> int:
     Example:
       symphony-doctor bundle verify node1.tar.gz
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.formats import pprof
-    from symphony_doctor.formats.secrets.detector import detect
     from symphony_doctor.sources.bundle import read_bundle
-    from symphony_doctor.sources.name_redaction import names_in
-
-    def search(names: tuple[bytes, ...], found: list[str], name: str, content: bytes) -> None:
-        content = pprof.texts_of(content) if name.endswith(pprof.SUFFIX) else content
-        for each in names:
-            content = content.replace(each, b"")
-        found.extend(f"{name}, line {each.line}: {each.kind}" for each in detect(content))
 
     suspects: list[str] = []
-    bundle = read_bundle(file, partial(search, (), suspects))
-    manifest = bundle.manifest
-    if suspects:
-        # a stream may be called `token=orders`: its name is shown everywhere, and hides nothing
-        given = sorted(set(names_in(bundle.snapshot.observations)), key=len, reverse=True)
-        odd = {each.line for each in detect("\n".join(given).encode())}
-        if odd:
-            suspects = []
-            read_bundle(file, partial(search, tuple(given[line - 1].encode() for line in odd), suspects))
-    click.echo(f"{file} is complete: {len(manifest.files)} files match the manifest")
-    for each in suspects:
-        click.echo(each)
+    bundle = read_bundle(file, partial(_search_for_secrets, suspects=suspects))
+    # a stream may be called `token=orders`: its name is shown everywhere, and hides nothing
+    if suspects and (harmless_names := _names_like_secrets(bundle)):
+        suspects = []
+        read_bundle(file, partial(_search_for_secrets, suspects=suspects, ignored_names=harmless_names))
+    click.echo(f"{file} is complete: {len(bundle.manifest.files)} files match the manifest")
+    for suspect in suspects:
+        click.echo(suspect)
     click.echo(f"{len(suspects)} possible secrets found; do not send the bundle" if suspects else "no secrets found")
     return 1 if suspects else 0
+
+
+def _search_for_secrets(
+    file_name: str, content: bytes, *, suspects: list[str], ignored_names: tuple[bytes, ...] = ()
+) -> None:
+    """Add the line and the kind of each possible secret in a file of a bundle to ``suspects``."""
+    from symphony_doctor.formats import pprof
+    from symphony_doctor.formats.secrets.detector import detect
+
+    if file_name.endswith(pprof.SUFFIX):
+        content = pprof.texts_of(content)
+    for name in ignored_names:
+        content = content.replace(name, b"")
+    suspects.extend(f"{file_name}, line {suspect.line}: {suspect.kind}" for suspect in detect(content))
+
+
+def _names_like_secrets(bundle: Bundle) -> tuple[bytes, ...]:
+    """Return the names of the cluster's objects, such as streams, that the detector takes for secrets."""
+    from symphony_doctor.formats.secrets.detector import detect
+    from symphony_doctor.sources.name_redaction import names_in
+
+    names = sorted(set(names_in(bundle.snapshot.observations)), key=len, reverse=True)
+    one_name_per_line = "\n".join(names).encode()
+    suspect_lines = {suspect.line for suspect in detect(one_name_per_line)}
+    return tuple(names[line - 1].encode() for line in suspect_lines)

@@ -27,10 +27,10 @@ CHECKS_DIR = Option(
 
 def carry_checks(directories: tuple[Path, ...]) -> None:
     """Let the offered commands repeat ``--checks-dir``."""
-    words: list[str] = []
+    arguments: list[str] = []
     for directory in directories:
-        words += ("--checks-dir", str(directory))
-    carry(checks=tuple(words))
+        arguments += ("--checks-dir", str(directory))
+    carry(checks=tuple(arguments))
 
 
 @click.group("checks", cls=SuggestingGroup)
@@ -88,7 +88,8 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
         meaning = click.wrap_text(f"{error.cause}. {error.advice}.")
         checks = f"Checks: {' '.join(error.checks)}.\n" if error.checks else ""
         click.echo(f"{meaning}\n{checks}To find the cause in this cluster:")
-        click.echo(f"  {doctor_line('why', code if code.isdigit() else error.example)}")
+        error_text = code if code.isdigit() else error.example
+        click.echo(f"  {doctor_line('why', error_text)}")
         return
     loaded = load_checks(checks_directories)
     chosen = choose(Loaded(loaded.catalogue, loaded.broken), [code], [])
@@ -123,14 +124,14 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
     if built_in and directory is not None:
         raise UsageError("Use either --built-in or --checks-dir, not both")
     if built_in:
-        check, tests = write_built_in(Path(), code, name, load_checks(()).catalogue)
-        option = ""
+        check_file, test_file = write_built_in(Path(), code, name, load_checks(()).catalogue)
+        directory_option = ""
     else:
         directory = directory or Path("rules")
         has_checks = directory.is_dir() and any(directory.glob("*.py"))
         existing = load_checks((directory,) if has_checks else ())
-        check, tests = write_in_directory(directory, code, name, existing.catalogue)
-        option = f" --checks-dir {shlex.quote(str(directory))}"
-    click.echo(f"Created {check} and {tests}.")
-    click.echo(f"Test the check:  python -m pytest {shlex.quote(str(tests))}")
-    click.echo(f"Run the check:   {doctor_line('run --select', code)}{option} --node DIR")
+        check_file, test_file = write_in_directory(directory, code, name, existing.catalogue)
+        directory_option = f" --checks-dir {shlex.quote(str(directory))}"
+    click.echo(f"Created {check_file} and {test_file}.")
+    click.echo(f"Test the check:  python -m pytest {shlex.quote(str(test_file))}")
+    click.echo(f"Run the check:   {doctor_line('run --select', code)}{directory_option} --node DIR")

@@ -32,6 +32,7 @@ def command(before: Path, after: Path, is_json: bool) -> int:
 
     old = read_report(before)
     new = read_report(after)
-    found = compare(old, new)
-    print_document((comparison_json if is_json else list_comparison)(old, new, found))
-    return 1 if found.is_worse else 0
+    comparison = compare(old, new)
+    render = comparison_json if is_json else list_comparison
+    print_document(render(old, new, comparison))
+    return 1 if comparison.is_worse else 0

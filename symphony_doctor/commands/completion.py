@@ -23,8 +23,8 @@ def command(shell: str) -> int:
 
     from symphony_doctor.cli.main import cli
 
-    made = get_completion_class(shell)
-    if made is None:
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
         raise click.UsageError(f"no completion for {shell}")
-    click.echo(made(cli, {}, PROGRAM, VARIABLE).source())
+    click.echo(completion_class(cli, {}, PROGRAM, VARIABLE).source())
     return 0

@@ -21,7 +21,7 @@ from symphony_doctor.errors import InputError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.model.access import REPAIR_FILE, SYSTEM_FILE
 
-_REPAIR_LASTS: Final = 3600.0
+_REPAIR_LIFETIME_SECONDS: Final = 3600.0
 
 
 @click.command("credentials", cls=GroupedCommand)
@@ -56,12 +56,13 @@ def command(
 
     path = output or Path(REPAIR_FILE if repair else SYSTEM_FILE)
     _check_output(path, force=force)
-    session = open_session(request_of(target, is_for_change=True), options, load_checks(()).checks)
+    request = request_of(target, is_for_change=True)
+    session = open_session(request, options, load_checks(()).checks)
     signer = run_interruptible(find_signer(session))
     if signer is None:
-        return 0
+        return 0  # a dry run has shown the plan for a signing key
     now = time.time()
-    lifetime = expires or (_REPAIR_LASTS if repair else None)
+    lifetime = expires or (_REPAIR_LIFETIME_SECONDS if repair else None)
     publish, subscribe = (REPAIR_SUBJECTS, (">",)) if repair else (READ_SUBJECTS, ("_INBOX.>",))
     user = make_user(signer.account, signer.seed, publish, subscribe, now, lifetime)
     try:
@@ -69,8 +70,9 @@ def command(
             file.write(credentials_file(user.jwt, user.seed).encode())
     except OSError as error:
         raise UsageError(f"cannot write {path}: {os_error_message(error)}") from None
-    until = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
-    click.echo(printable(f"Wrote {path}: system account, {'for repairs' if repair else 'read-only'}, {until}."))
+    expiry = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
+    purpose = "for repairs" if repair else "read-only"
+    click.echo(printable(f"Wrote {path}: system account, {purpose}, {expiry}."))
     if session.locks.has_changed:
         session.dialogue.tell(f"Next: {diagnosis(session)}")
     return 0
@@ -90,5 +92,6 @@ def _check_output(path: Path, *, force: bool) -> None:
         claims = creds_file(path).claims
     except InputError:
         claims = None
-    if claims is None or claims.name != USER_NAME:
+    is_written_by_doctor = claims is not None and claims.name == USER_NAME
+    if not is_written_by_doctor:
         raise UsageError(f"{path} exists, and the doctor did not write it. Use --force to replace it, or --output FILE")

@@ -52,6 +52,10 @@ def command(fault: str, nodes: int, no_color: bool) -> int:
 
 
 async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
+    """Start a lab cluster in a temporary directory, break it, diagnose it and repair it, and print each stage.
+
+    Raises ``DemoFailed`` if a diagnosis is not the expected one.
+    """
     from symphony_doctor.lab.cluster import Lab
     from symphony_doctor.sources.nats.credentials import creds_file
     from symphony_doctor.sources.node.directory import NodeDirectory
@@ -59,31 +63,31 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
 
     checks = load_checks(()).checks
     with tempfile.TemporaryDirectory(prefix="symphony-demo-") as folder:
-        _say(f"1. Starting {nodes} real nats-servers as a Symphony cluster ...")
+        _narrate(f"1. Starting {nodes} real nats-servers as a Symphony cluster ...")
         async with Lab.running(Path(folder) / "lab", nodes=nodes) as lab:
             request = Request(
                 directories=tuple(NodeDirectory(node.directory) for node in lab.nodes),
                 credentials=creds_file(lab.system_credentials),
             )
-            _say("2. Diagnosing the healthy cluster:")
+            _narrate("2. Diagnosing the healthy cluster:")
             secrets = new_secrets()
             report = await diagnose_cluster(request, checks, secrets, wait=30.0)
             write(report, secrets, color=color)
             if not report.is_healthy:
                 raise DemoFailed("the new cluster is not healthy")
             broken = await lab.break_(fault)
-            _say(f"3. Breaking the cluster: {broken.text}.")
-            _say("4. Diagnosing the cluster again:")
+            _narrate(f"3. Breaking the cluster: {broken.text}.")
+            _narrate("4. Diagnosing the cluster again:")
             secrets = new_secrets()
             report = await diagnose_cluster(request, checks, secrets)
             write(report, secrets, color=color)
             if report.is_healthy:
                 raise DemoFailed("the diagnosis did not find the fault")
-            _say("5. Repairing the cluster:")
+            _narrate("5. Repairing the cluster:")
             if not await _repair(lab, request, checks):
-                _say("The doctor cannot repair this fault. Follow the report.")
+                _narrate("The doctor cannot repair this fault. Follow the report.")
                 return
-            _say("6. Verifying the repair:")
+            _narrate("6. Verifying the repair:")
             report = await diagnose_cluster(request, checks, secrets, wait=30.0)
             write(report, secrets, color=color)
             if not report.is_healthy:
@@ -91,7 +95,10 @@ async def _demonstrate(fault: str, nodes: int, *, color: bool) -> None:
 
 
 async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool:
-    """Do as `fix --yes` with everybody's credentials, and restart where it says so; tell whether it did anything."""
+    """Repair the lab as ``fix --yes`` would with the credentials of all accounts. Tell whether any step was run.
+
+    If a step takes effect only after a restart, restart its node.
+    """
     from symphony_doctor.sources.nats.credentials import creds_file
     from symphony_doctor.workflows.fix.repair import Repair
     from symphony_doctor.workflows.sessions import open_session
@@ -99,15 +106,18 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
     session = open_session(request, repair_options, checks)
+    # the messages of the repair belong to the demonstration, on standard output
     session = session.at(dialogue=replace(session.dialogue, err=click.echo))
     repair = Repair(session)
-    await repair.run_round((await session.diagnose())[0])
+    report, _ = await session.diagnose()
+    await repair.run_round(report)
     for outcome in repair.outcomes:
-        if outcome.planned.step.waits:
-            await lab.restart_node(outcome.planned.step["node"])
+        step = outcome.planned.step
+        if step.waits:  # for a restart
+            await lab.restart_node(step["node"])
     return bool(repair.outcomes)
 
 
-def _say(text: str) -> None:
-    """Tell the story on standard output: here it is part of the document."""
+def _narrate(text: str) -> None:
+    """Print a stage of the demonstration. It goes to standard output, because it is part of the result."""
     click.echo(f"\n{text}\n")

@@ -43,12 +43,13 @@ def command(target: Target, is_json: bool) -> int:
     if not request.directories and not request.bundles:
         raise UsageError("diff needs at least two nodes. Use --node DIR or --bundle FILE for each")
     secrets = new_secrets()
-    cluster = run_interruptible(observe(replace(request, network=False, read_logs=False, read_data=False), secrets))
-    found = config_differences(cluster)
+    configurations_only = replace(request, network=False, read_logs=False, read_data=False)
+    cluster = run_interruptible(observe(configurations_only, secrets))
+    differences = config_differences(cluster)
     if is_json:
-        write_clean(differences_json(found), secrets, form=Form.QUOTED)
+        write_clean(differences_json(differences), secrets, form=Form.QUOTED)
         for line in dict.fromkeys(unread_file_lines(cluster)):
             print_notice(line)
     else:
-        write_clean(list_differences(cluster, found), secrets)
+        write_clean(list_differences(cluster, differences), secrets)
     return UNPROVEN if any(unread_file_lines(cluster, asked=True)) else 0

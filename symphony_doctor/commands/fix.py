@@ -82,7 +82,7 @@ def command(
       symphony-doctor fix undo 0f7656
     """  # noqa: D301 - \b keeps click from joining lines
     if click.get_current_context().invoked_subcommand is not None:
-        return None
+        return None  # click goes on to `fix log` or `fix undo`
     if rate is not None and not streams:
         raise UsageError("--rate works only with --verify")
     verification = verification_of(streams, rate) if streams else None
@@ -109,16 +109,16 @@ def log(journal: Path | None) -> None:
     from symphony_doctor.formats.printable import one_line
     from symphony_doctor.repairs.history import history
 
-    found = open_journal(journal or default_directory(os.environ), new_secrets())
-    cluster = ""
-    for past in history(found.entries()):
-        last = past.last
-        if last.cluster != cluster:
-            cluster = last.cluster
-            click.echo(f"Cluster {one_line(cluster)}" if cluster else "Another cluster")
-        click.echo(f"{last.step}  {last.at}  {one_line(past.state)}  {last.action}  {one_line(last.title)}")
-        if last.words:
-            click.echo(f"    {one_line(last.words)}")
+    entries = open_journal(journal or default_directory(os.environ), new_secrets()).entries()
+    current_cluster = ""
+    for step in history(entries):
+        entry = step.last
+        if entry.cluster != current_cluster:
+            current_cluster = entry.cluster
+            click.echo(f"Cluster {one_line(current_cluster)}" if current_cluster else "Another cluster")
+        click.echo(f"{entry.step}  {entry.at}  {one_line(step.state)}  {entry.action}  {one_line(entry.title)}")
+        if entry.words:
+            click.echo(f"    {one_line(entry.words)}")
 
 
 @command.command("undo")
@@ -141,6 +141,5 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions, checks_
     carry_checks(checks_directories)
     session = open_session(Request(environment=os.environ), replace(options, restart=True))
     context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
-    run_interruptible(
-        undo(session, step, lambda: context.invoke(request_of, target, is_for_change=True), checks_directories)
-    )
+    build_request = partial(context.invoke, request_of, target, is_for_change=True)
+    run_interruptible(undo(session, step, build_request, checks_directories))

@@ -34,26 +34,28 @@ from symphony_doctor.workflows.gather import observe
 
 
 def tables(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> tuple[Table, ...]:
-    """Return what is known of the cluster, as tables of the file."""
-    by_place = {node.directory: node for node in cluster.nodes if node.directory is not None}
-    with_files = [_directory(each, by_place.get(each.place)) for each in request.directories]
-    written = {table.name for table in with_files}
-    others = [
-        _other(node, request.directories) for node in cluster.nodes if node.name not in written and not node.directory
-    ]
-    return (Table("", tuple(_top(request, cluster, environment))), *with_files, *others)
+    """Return the tables of the inventory: the top level, the nodes with a directory, and then the other nodes."""
+    node_by_place = {node.directory: node for node in cluster.nodes if node.directory is not None}
+    with_directory = [_table_with_directory(given, node_by_place.get(given.place)) for given in request.directories]
+    listed_names = {table.name for table in with_directory}
+    other_nodes = [node for node in cluster.nodes if node.name not in listed_names and not node.directory]
+    without_directory = [_table_without_directory(node, request.directories) for node in other_nodes]
+    top_level = Table("", tuple(_top_level_entries(request, cluster, environment)))
+    return (top_level, *with_directory, *without_directory)
 
 
 def advertised(request: Request, cluster: Cluster) -> tuple[str, ...]:
-    """Return the client addresses that servers tell of (INFO connect_urls) and that nobody has asked yet."""
-    urls = (
-        url for node in cluster.nodes if isinstance(node.greeting, Seen) for url in node.greeting.value.connect_urls
-    )
-    asked = {each.text for each in request.servers} | {node.client_url for node in cluster.nodes}
-    return tuple(url for url in dict.fromkeys(urls) if url not in asked)
+    """Return the client addresses that servers advertise in ``connect_urls``, and that were not queried yet."""
+    urls: list[str] = []
+    for node in cluster.nodes:
+        if isinstance(node.greeting, Seen):
+            urls += node.greeting.value.connect_urls
+    queried = {server.text for server in request.servers} | {node.client_url for node in cluster.nodes}
+    return tuple(url for url in dict.fromkeys(urls) if url not in queried)
 
 
-def _directory(given: NodeDirectory, node: Node | None) -> Table:
+def _table_with_directory(given: NodeDirectory, node: Node | None) -> Table:
+    """Return the table of a node whose directory is known. ``node`` is what was read there, if anything."""
     name = node.name if node is not None else given.name or given.directory.name
     if isinstance(given.host, ContainerHost):
         return Table(name, (Entry("dir", given.place),))
@@ -65,57 +67,63 @@ def _directory(given: NodeDirectory, node: Node | None) -> Table:
     return Table(name, tuple(entries))
 
 
-def _other(node: Node, directories: tuple[NodeDirectory, ...]) -> Table:
-    """Return a node whose files were not read: by its address where that answers, else as a proposal."""
+def _table_without_directory(node: Node, directories: tuple[NodeDirectory, ...]) -> Table:
+    """Return the table of a node whose files were not read, with a suggested directory and host.
+
+    If its server responds, the table has that address. Otherwise the whole table is only a suggestion.
+    """
     directory = str(directories[0].directory.absolute()) if directories else "/opt/symphony"
     host = (node.client_url or node.name).rpartition(":")[0] or node.name
-    files = (Entry("dir", directory, proposed=True), Entry("ssh", host.strip("[]"), proposed=True))
+    suggestions = (Entry("dir", directory, proposed=True), Entry("ssh", host.strip("[]"), proposed=True))
     if node.client_url is not None and isinstance(node.greeting, Seen):
         why = "Its server responds. To read its files too, complete `dir`, and `ssh` if it is on another host."
-        return Table(node.name, (Entry("nats", node.client_url), *files), why)
+        return Table(node.name, (Entry("nats", node.client_url), *suggestions), why)
     origins = " and ".join(node.known_from) or "the other nodes"
-    return Table(node.name, files, f"Found through {origins}, but unreachable from here.", proposed=True)
+    return Table(node.name, suggestions, f"Found through {origins}, but unreachable from here.", proposed=True)
 
 
-def _top(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
-    given = [each for each in (request.credentials, *request.further_credentials) if each is not None]
-    files = tuple(str(each.creds_file.absolute()) for each in given if each.creds_file is not None)
-    contexts = [each.label.removeprefix("context ") for each in given if each.label.startswith("context ")]
-    if files:
-        yield Entry("creds", files if len(files) > 1 else files[0])
-    elif contexts:
-        yield Entry("context", contexts[0])
-    elif given and given[0].nkey_file is not None:
-        yield Entry("nkey", str(given[0].nkey_file.absolute()))
-    else:
-        yield from _contexts(cluster, environment)
-    for key, path in (
-        ("tlsca", request.tls.authority),
-        ("tlscert", request.tls.certificate),
-        ("tlskey", request.tls.key),
-    ):
+def _top_level_entries(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
+    """Yield the entries that apply to all nodes: the credentials, the TLS files and the load balancers."""
+    yield from _credential_entries(request, cluster, environment)
+    tls_files = {"tlsca": request.tls.authority, "tlscert": request.tls.certificate, "tlskey": request.tls.key}
+    for key, path in tls_files.items():
         if path is not None:
             yield Entry(key, str(path.absolute()))
     if request.load_balancers:
         yield Entry("load-balancers", tuple(str(path.absolute()) for path in request.load_balancers))
 
 
-def _contexts(cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
-    """Yield the saved contexts that lead to one of the nodes; the one there is, or each as a proposal."""
+def _credential_entries(request: Request, cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
+    """Yield the entry for the credentials of the request. Without any, yield the saved contexts of this cluster."""
+    users = [user for user in (request.credentials, *request.further_credentials) if user is not None]
+    files = tuple(str(user.creds_file.absolute()) for user in users if user.creds_file is not None)
+    contexts = [user.label.removeprefix("context ") for user in users if user.label.startswith("context ")]
+    if files:
+        yield Entry("creds", files if len(files) > 1 else files[0])
+    elif contexts:
+        yield Entry("context", contexts[0])
+    elif users and users[0].nkey_file is not None:
+        yield Entry("nkey", str(users[0].nkey_file.absolute()))
+    else:
+        yield from _context_entries(cluster, environment)
+
+
+def _context_entries(cluster: Cluster, environment: Mapping[str, str]) -> Iterator[Entry]:
+    """Yield an entry for each saved context that leads to one of the nodes. If there are several, only suggest them."""
     from symphony_doctor.sources.nats.context import saved_contexts
 
-    here = {node.client_url for node in cluster.nodes}
-    found = [name for name, servers in saved_contexts(environment) if any(_host(each) in here for each in servers)]
-    for name in found:
-        yield Entry("context", name, "A context of the nats command line for this cluster.", proposed=len(found) > 1)
+    addresses = {node.client_url for node in cluster.nodes}
+    names = [name for name, urls in saved_contexts(environment) if not addresses.isdisjoint(map(_host_and_port, urls))]
+    for name in names:
+        yield Entry("context", name, "A context of the nats command line for this cluster.", proposed=len(names) > 1)
 
 
-def _host(url: str) -> str:
+def _host_and_port(url: str) -> str:
     return url.rpartition("://")[2].rpartition("@")[2]
 
 
 def chosen(table: Table) -> Iterator[str]:
-    """Say what stands in a table, and why."""
+    """Yield a notice for each entry of a table, with its reason. Skip a suggested entry that has no reason."""
     name = f"node {table.name}" if table.name else "all nodes"
     if table.proposed:
         yield f"{name}: only suggested. {table.why}"
@@ -151,23 +159,31 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
 
         print_document(json.dumps(schema(), indent=2) + "\n")
         return
-    from symphony_doctor.formats.inventory import read_inventory
-    from symphony_doctor.reports.inventory_text import inventory_text
-
     if os.path.lexists(output) and not force:
         raise UsageError(f"{output} already exists. Use --force to replace it, or --output FILE")
     check_writable(output)
     warn_of_suffix(output, "TOML")
-    request = _request(replace(target, no_inventory=True))
+    request = _request_with_local_default(replace(target, no_inventory=True))
     secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
-    if request.network:
-        further = advertised(request, cluster)
-        if further:
-            request, cluster = run_interruptible(_with_further(request, further, secrets))
-    found = tables(request, cluster, os.environ)
+    further_urls = advertised(request, cluster) if request.network else ()
+    if further_urls:
+        request, cluster = run_interruptible(_observe_with_servers(request, further_urls, secrets))
+    inventory_tables = tables(request, cluster, os.environ)
+    _write_inventory(inventory_tables, output, secrets)
+    for table in inventory_tables:
+        for line in chosen(table):
+            print_notice(printable(line))
+    print_notice(f"Created {output}. {doctor_command('run')} now uses it")
+
+
+def _write_inventory(inventory_tables: tuple[Table, ...], output: Path, secrets: Secrets) -> None:
+    """Write the tables to a file, after a test that the doctor can read them again. Raises ``InputError``."""
+    from symphony_doctor.formats.inventory import read_inventory
+    from symphony_doctor.reports.inventory_text import inventory_text
+
     try:
-        text = inventory_text(found, f"symphony-doctor {__version__} init")
+        text = inventory_text(inventory_tables, f"symphony-doctor {__version__} init")
         read_inventory(text.encode(), str(output))
     except UnicodeEncodeError:
         raise InputError("cannot write the inventory: a path is not valid UTF-8") from None
@@ -176,29 +192,29 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
         # under sudo, the doctor ignores an inventory of an ordinary user
         with suppress(OSError):
             os.lchown(output, 0, 0)
-    for table in found:
-        for line in chosen(table):
-            print_notice(printable(line))
-    print_notice(f"Created {output}. {doctor_command('run')} now uses it")
 
 
-def _request(target: Target) -> Request:
-    named = (target.ssh, target.docker, target.kubernetes, target.login.context)
-    if target.nodes or target.local or target.login.servers or any(each is not None for each in named):
+def _request_with_local_default(target: Target) -> Request:
+    """Build the request. If the options name no cluster, try ``--local``, and then the discovery of ``run``.
+
+    If both fail, raise the error of ``--local``, which lists the places that were searched.
+    """
+    optional_values = (target.ssh, target.docker, target.kubernetes, target.login.context)
+    if target.nodes or target.local or target.login.servers or any(value is not None for value in optional_values):
         return request_of(target)
     try:
         return request_of(replace(target, local=True))
-    except UsageError as nowhere:
+    except UsageError as local_error:
         try:
             return request_of(target)
         except DoctorError:
-            raise nowhere from None
+            raise local_error from None
 
 
-async def _with_further(request: Request, urls: tuple[str, ...], secrets: Secrets) -> tuple[Request, Cluster]:
-    """Look again, with the servers that others tell of: those that answer have a name."""
+async def _observe_with_servers(request: Request, urls: tuple[str, ...], secrets: Secrets) -> tuple[Request, Cluster]:
+    """Read the cluster again with further servers, to learn their names. Return the new request and the cluster."""
     from symphony_doctor.sources.collect import server_address
 
-    further = tuple(server_address(url, "connect_urls") for url in urls)
-    again = replace(request, servers=(*request.servers, *further))
-    return again, await observe(again, secrets)
+    servers = tuple(server_address(url, "connect_urls") for url in urls)
+    extended_request = replace(request, servers=(*request.servers, *servers))
+    return extended_request, await observe(extended_request, secrets)

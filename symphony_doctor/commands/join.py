@@ -6,6 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 import click
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.changes.repair_options import RepairOptions
@@ -13,7 +14,7 @@ from symphony_doctor.cli.backup_secrets import BACKUP
 from symphony_doctor.cli.completion import complete_directory
 from symphony_doctor.cli.discovery import located, with_peers
 from symphony_doctor.cli.inventory import LoadedInventory, load_inventory, login_options_from, named_node, print_notices
-from symphony_doctor.cli.login import LoginOptions, log_in
+from symphony_doctor.cli.login import Login, LoginOptions, log_in
 from symphony_doctor.cli.option_groups import GroupedCommand
 from symphony_doctor.cli.privileges import ask_for_remote_sudo, use_local_sudo
 from symphony_doctor.cli.repair_options import (
@@ -39,7 +40,11 @@ from symphony_doctor.sources.request import Request
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from symphony_doctor.changes.session import ChangeSession
     from symphony_doctor.operations.shell import NodeShell
+    from symphony_doctor.sources.nats.credentials import Credentials
+    from symphony_doctor.workflows.join.run import Mode
+    from symphony_doctor.workflows.join.survey import Survey
 
 
 @click.command("join", cls=GroupedCommand)
@@ -94,53 +99,121 @@ def command(
       symphony-doctor join /opt/symphony ssh://node4/opt/symphony --ssh
         --replace node3
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.derivation.node_files import read_nodes
-    from symphony_doctor.model.action import RepairRefused
-    from symphony_doctor.workflows.join.run import JoinRequest, Mode, join
-    from symphony_doctor.workflows.join.survey import has_unfinished_key, require_key_plan, survey, system_user_of
+    from symphony_doctor.workflows.join.run import JoinRequest, join
+    from symphony_doctor.workflows.join.survey import survey
     from symphony_doctor.workflows.sessions import open_session
 
-    if undo and (options.dry_run or config_only):
-        raise UsageError("--undo cannot be used with --dry-run or --config-only")
-    mode = Mode.UNDO if undo else Mode.DRY_RUN if options.dry_run else Mode.CONFIG_ONLY if config_only else Mode.JOIN
-    if "" in (hosts := by_name(addresses)):
+    mode = _mode(undo=undo, dry_run=options.dry_run, config_only=config_only)
+    hosts = by_name(addresses)
+    has_address_without_name = "" in hosts
+    if has_address_without_name:
         raise UsageError("--address: expected NAME=HOST")
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
     _prepare_access((primary, *others), inventory, target)
-    wanted = _login_options(target, inventory, primary)
-    login = log_in(wanted, os.environ, named=True)
-    access = Request(
+
+    login_options = _login_options(target, inventory, primary)
+    login = log_in(login_options, os.environ, named=True)
+    # the login can also have credentials of the environment, which the user has not named
+    named_users = login.credentials if login_options.is_any else ()
+    request = Request(
         seconds=target.seconds,
         extends_timeout=target.timeout is None,
         environment=dict(os.environ),
         tls=login.tls,
         uses_seeds=not target.no_seeds,
     )
-    given = login.credentials if wanted.is_any else ()
-    session = open_session(access, replace(options, credentials=(*options.credentials, *given)), needs_terminal=True)
-    start = run_interruptible(survey(_shells((primary, *others), inventory, target, options, replaced), session))
-    fitting = [each for each in login.credentials if each.account == start.account]
-    # a user of the environment comes after one from a seed, because it may only be allowed to read
-    found = [*fitting, *given] if given or isinstance(start.user, str) else [start.user]
-    lacks_key = not found or (found == [start.user] and has_unfinished_key(session))
-    if lacks_key and replaced and not target.no_seeds:
-        found = []  # a node that starts anyway brings the key
-        session.read_from(replace(access, tls=start.tls))
-    elif lacks_key and (mode is Mode.JOIN or (mode is Mode.DRY_RUN and replaced)):
-        run_interruptible(read_nodes(start.shells, hosts))  # no restart for nodes that cannot be read
+    session_options = replace(options, credentials=(*options.credentials, *named_users))
+    session = open_session(request, session_options, needs_terminal=True)
+
+    shells = _shells((primary, *others), inventory, target, options, replaced)
+    nodes = run_interruptible(survey(shells, session))
+    system_access = _SystemAccess(session, request, nodes, login, named_users)
+    system_access.prepare(mode, hosts, is_replacement=bool(replaced))
+
+    inventory_backups = inventory.backups if inventory is not None else None
+    backups = tuple(filter(None, (backup, inventory_backups)))
+    join_request = JoinRequest(nodes.shells, hosts, tuple(dict.fromkeys(replaced)), mode, backups)
+    return run_interruptible(join(join_request, session))
+
+
+def _mode(*, undo: bool, dry_run: bool, config_only: bool) -> Mode:
+    """Return the mode that the options select. Raises ``UsageError`` if they contradict each other."""
+    from symphony_doctor.workflows.join.run import Mode
+
+    if undo and (dry_run or config_only):
+        raise UsageError("--undo cannot be used with --dry-run or --config-only")
+    if undo:
+        return Mode.UNDO
+    if dry_run:
+        return Mode.DRY_RUN
+    return Mode.CONFIG_ONLY if config_only else Mode.JOIN
+
+
+class _SystemAccess(Struct, frozen=True):
+    """The choice of the system account's user with which a join reads and compares all streams.
+
+    ``request`` has no credentials yet. ``named_users`` are those of ``login`` that options or the inventory name.
+    """
+
+    session: ChangeSession
+    request: Request
+    nodes: Survey
+    login: Login
+    named_users: tuple[Credentials, ...]
+
+    def prepare(self, mode: Mode, hosts: dict[str, str], *, is_replacement: bool) -> None:
+        """Let the session read the servers as a user of the system account, if there is one and the mode needs it.
+
+        Without such a user, the system account needs a signing key. A join adds it now; a replacement leaves that to
+        the new node; a dry run only checks that it could be added. Raises ``UsageError`` if it cannot.
+        """
+        from symphony_doctor.workflows.join.run import Mode
+        from symphony_doctor.workflows.join.survey import has_unfinished_key, require_key_plan
+
+        users = self._available_users()
+        has_only_seed_user = users == [self.nodes.user]
+        lacks_key = not users or (has_only_seed_user and has_unfinished_key(self.session))
+        is_dry_run_of_running_nodes = mode is Mode.DRY_RUN and self.nodes.is_up
+        if lacks_key:
+            if is_replacement and self.request.uses_seeds:
+                # a node that starts anyway brings the key
+                self.session.read_from(replace(self.request, tls=self.nodes.tls))
+                return
+            if mode is Mode.JOIN or (mode is Mode.DRY_RUN and is_replacement):
+                users = [self._user_of_new_key(hosts)]
+            elif is_dry_run_of_running_nodes and self.request.uses_seeds:
+                run_interruptible(require_key_plan(self.nodes.shells[0], self.session))
+        # without --creds, --config-only and a dry run of nodes that are down need no server
+        needs_servers = bool(self.named_users) or mode in {Mode.JOIN, Mode.UNDO} or is_dry_run_of_running_nodes
+        if users and needs_servers:
+            best_user = users[0]
+            self.session.read_from(replace(self.request, credentials=best_user, tls=self.nodes.tls))
+            if best_user in self.login.credentials:
+                print_notices(self.login.notices)
+
+    def _available_users(self) -> list[Credentials]:
+        """Return the users that can log in without a new signing key, the best first.
+
+        A user from a seed comes before one of the environment, which may only be allowed to read.
+        """
+        seed_user = self.nodes.user  # a text is the reason why no seed can make one
+        if not self.named_users and not isinstance(seed_user, str):
+            return [seed_user]
+        of_system_account = [user for user in self.login.credentials if user.account == self.nodes.account]
+        return [*of_system_account, *self.named_users]
+
+    def _user_of_new_key(self, hosts: dict[str, str]) -> Credentials:
+        """Add a signing key to the primary's system account, and return a user of it. Raises ``UsageError``."""
+        from symphony_doctor.derivation.node_files import read_nodes
+        from symphony_doctor.model.action import RepairRefused
+        from symphony_doctor.workflows.join.survey import system_user_of
+
+        # the key costs a restart, so fail before it if a node cannot be read
+        run_interruptible(read_nodes(self.nodes.shells, hosts))
         try:
-            found = [run_interruptible(system_user_of(start.shells[0], session))]
+            return run_interruptible(system_user_of(self.nodes.shells[0], self.session))
         except RepairRefused as error:
             raise UsageError(f"cannot read and compare all streams: {error}") from None
-    elif lacks_key and mode is Mode.DRY_RUN and start.is_up and not target.no_seeds:
-        run_interruptible(require_key_plan(start.shells[0], session))
-    # without --creds, --config-only and a dry run of nodes that are down need no server
-    if found and (given or mode in {Mode.JOIN, Mode.UNDO} or (mode is Mode.DRY_RUN and start.is_up)):
-        session.read_from(replace(access, credentials=found[0], tls=start.tls))
-        print_notices(login.said if found[0] in login.credentials else ())
-    backups = tuple(filter(None, (backup, inventory.backups if inventory is not None else None)))
-    request = JoinRequest(start.shells, hosts, tuple(dict.fromkeys(replaced)), mode, backups)
-    return run_interruptible(join(request, session))
 
 
 def _prepare_access(texts: tuple[str, ...], inventory: LoadedInventory | None, target: Target) -> None:
@@ -156,35 +229,43 @@ def _login_options(target: Target, inventory: LoadedInventory | None, primary: s
     """Add the login of the inventory. If that may describe another cluster, add only its ``creds``."""
     if inventory is None:
         return target.login
-    found = replace(login_options_from(inventory, target.login), servers=())
-    is_meant = target.inventory or target.profile or primary in inventory.choice.value("nodes")
-    return found if is_meant else replace(target.login, creds=found.creds)
+    from_inventory = replace(login_options_from(inventory, target.login), servers=())
+    is_about_this_cluster = target.inventory or target.profile or primary in inventory.choice.value("nodes")
+    return from_inventory if is_about_this_cluster else replace(target.login, creds=from_inventory.creds)
 
 
 def _shells(
-    texts: tuple[str, ...],
+    node_arguments: tuple[str, ...],
     inventory: LoadedInventory | None,
     target: Target,
     options: RepairOptions,
     replaced: tuple[str, ...],
 ) -> list[NodeShell]:
-    """Return the primary, the peers that ``--ssh`` finds, and the other nodes of the command line."""
+    """Return a shell for each node of the join: the primary, the peers that ``--ssh`` finds, and the other arguments.
+
+    The peers exclude the ``replaced`` nodes. Raises ``UsageError`` if two arguments name the same directory.
+    """
     from symphony_doctor.operations.shell import NodeShell
     from symphony_doctor.workflows.join.survey import unnamed_peers
 
-    def shell(place: NodeDirectory, own: str | None = None) -> NodeShell:
-        name = place.name or (place.host.host if place.host else place.directory.name) or place.place
-        service = options.services.get(name) or own or options.services.get("", "")
-        return NodeShell(name, place, dict(os.environ), service)
+    def shell_for(node: NodeDirectory, inventory_service: str | None = None) -> NodeShell:
+        default_name = node.host.host if node.host else node.directory.name
+        name = node.name or default_name or node.place
+        default_service = options.services.get("", "")
+        service = options.services.get(name) or inventory_service or default_service
+        return NodeShell(name, node, dict(os.environ), service)
 
-    named = [named_node(inventory, text, sudo=target.sudo) for text in texts]
-    places = located(tuple(place for place, _ in named), seconds=target.seconds)
-    if len({place.identity for place in places}) < len(named):
+    nodes_with_services = [named_node(inventory, argument, sudo=target.sudo) for argument in node_arguments]
+    nodes = located(tuple(node for node, _ in nodes_with_services), seconds=target.seconds)
+    if len({node.identity for node in nodes}) < len(node_arguments):
         raise UsageError("two nodes have the same directory")
-    shells = [shell(place, service) for place, (_, service) in zip(places, named, strict=True)]
-    if target.ssh is not None:
-        # only the primary's routes count: those of a new node lead to another cluster
-        _, *peers = with_peers((shells[0].place,), (), target.ssh, sudo=target.sudo, seconds=target.seconds)
-        print_notices(printable(f"--ssh: {each.failure.why}") for each in peers if each.failure)
-        shells[1:1] = run_interruptible(unnamed_peers([shell(it) for it in peers if not it.failure], shells, replaced))
-    return shells
+    shells = [shell_for(node, service) for node, (_, service) in zip(nodes, nodes_with_services, strict=True)]
+    if target.ssh is None:
+        return shells
+    primary, *others = shells
+    # only the primary's routes count: those of a new node lead to another cluster
+    _, *peers = with_peers((primary.place,), (), target.ssh, sudo=target.sudo, seconds=target.seconds)
+    print_notices(printable(f"--ssh: {peer.failure.why}") for peer in peers if peer.failure)
+    readable_peers = [shell_for(peer) for peer in peers if not peer.failure]
+    further_peers = run_interruptible(unnamed_peers(readable_peers, shells, replaced))
+    return [primary, *further_peers, *others]

@@ -55,24 +55,26 @@ def up(directory: Path, nodes: int, users: int, tls: bool) -> None:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
-    is_ours = _is_new(directory)
+    had_no_files = _is_empty_or_missing(directory)
     try:
         lab = asyncio.run(Lab.create(directory, nodes=nodes, user_accounts=users, detached=True, tls=tls))
     except BaseException:
-        if is_ours:
+        if had_no_files:
             # what was written so far would be in the way of the next attempt
             shutil.rmtree(directory, ignore_errors=True)
         raise
     click.echo(f"{nodes} nodes are up in {lab.root}", err=True)
-    node_options = (part for node in lab.nodes for part in ("--node", str(node.directory)))
-    authority = ("--tlsca", str(lab.authority)) if lab.authority is not None else ()
+    node_options: list[str] = []
+    for node in lab.nodes:
+        node_options += ("--node", str(node.directory))
+    ca_option = ("--tlsca", str(lab.authority)) if lab.authority is not None else ()
     credentials = str(lab.system_credentials)
-    click.echo(shell_line("symphony-doctor", "run", *node_options, "--creds", credentials, *authority))
+    click.echo(shell_line("symphony-doctor", "run", *node_options, "--creds", credentials, *ca_option))
     click.echo(shell_line("symphony-doctor", "lab", "break", "FAULT", "--dir", str(lab.root)))
     click.echo(shell_line("symphony-doctor", "lab", "down", "--dir", str(lab.root)))
 
 
-def _is_new(directory: Path) -> bool:
+def _is_empty_or_missing(directory: Path) -> bool:
     try:
         return not any(directory.iterdir())
     except FileNotFoundError:
@@ -97,23 +99,21 @@ def break_(fault: str | None, directory: Path, node: str | None) -> None:
 
     if fault is None:
         width = max(len(name) for name in FAULTS)
-        for name, each in FAULTS.items():
-            click.echo(f"{name:{width}}  {each.description}")
+        for name, definition in FAULTS.items():
+            click.echo(f"{name:{width}}  {definition.description}")
         return
     if fault not in FAULTS:
         import difflib
 
-        near = difflib.get_close_matches(fault, FAULTS, 1)
-        raise UsageError(
-            f"unknown fault {fault!r}"
-            + (f"; did you mean {near[0]}?" if near else f"; {doctor_command('lab break')} lists all faults")
-        )
+        similar = difflib.get_close_matches(fault, FAULTS, 1)
+        hint = f"did you mean {similar[0]}?" if similar else f"{doctor_command('lab break')} lists all faults"
+        raise UsageError(f"unknown fault {fault!r}; {hint}")
     broken = asyncio.run(Lab.open(directory).break_(fault, node))
     click.echo(broken.text)
 
 
 @contextmanager
-def _alone(directory: Path) -> Iterator[None]:
+def _lab_lock(directory: Path) -> Iterator[None]:
     """Wait until no other process starts or stops a node of the lab, as a service manager does."""
     try:
         handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -138,7 +138,7 @@ def start(node: str, directory: Path) -> None:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
-    with _alone(directory):
+    with _lab_lock(directory):
         asyncio.run(Lab.open(directory).start_directory(Path(node).name))
 
 
@@ -154,10 +154,10 @@ def stop(node: str, directory: Path) -> None:
     """  # noqa: D301 - \b keeps click from joining lines
     from symphony_doctor.lab.cluster import Lab
 
-    with _alone(directory):
+    with _lab_lock(directory):
         lab = Lab.open(directory)
         name = Path(node).name
-        if any(each.address.name == name for each in lab.state.nodes):
+        if any(member.address.name == name for member in lab.state.nodes):
             asyncio.run(lab.stop_node(name))
 
 
@@ -178,7 +178,8 @@ def down(directory: Path, keep: bool) -> None:
     if not keep:
         shutil.rmtree(lab.root, ignore_errors=True)
         if lab.root.exists():
-            mounted = next((f"Unmount {each}, then run" for each in lab.root.rglob("*") if each.is_mount()), "Run")
+            mount_point = next((path for path in lab.root.rglob("*") if path.is_mount()), None)
+            advice = f"Unmount {mount_point}, then run" if mount_point else "Run"
             removal = shell_line("rm", "-r", str(lab.root))
-            raise LabError(f"the lab was stopped, but not all of its files can be removed. {mounted} {removal}")
+            raise LabError(f"the lab was stopped, but not all of its files can be removed. {advice} {removal}")
     click.echo(f"stopped the lab in {lab.root}", err=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from functools import partial
+from typing import TYPE_CHECKING
 
 import click
 
@@ -20,6 +21,11 @@ from symphony_doctor.formats.printable import printable
 from symphony_doctor.workflows.diagnose import new_secrets
 from symphony_doctor.workflows.gather import observe
 from symphony_doctor.workflows.second_sample import sampled_again
+
+if TYPE_CHECKING:
+    from symphony_doctor.model.cluster import Cluster
+    from symphony_doctor.safety.stopping import Stopping
+    from symphony_doctor.sources.request import Request
 
 NO = 1
 UNKNOWN = 3
@@ -40,42 +46,46 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
       symphony-doctor ok-to-stop node2 && ssh node2 sudo systemctl restart symphony
       symphony-doctor ok-to-stop node2 --creds system.creds --server nats://node1:4222
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.model.command import shell_line
     from symphony_doctor.model.copies import Copies
-    from symphony_doctor.reports.stopping import scaling_lines, stopping_document, stopping_lines
-    from symphony_doctor.safety.blind_restart import is_blind
+    from symphony_doctor.reports.stopping import stopping_document
     from symphony_doctor.safety.stopping import stopping
     from symphony_doctor.terminal.prose import wrapped_prose
-    from symphony_doctor.workflows.next_command import credentials_command
 
     request = request_of(target)
     secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
-    if missing := [name for name in names if cluster.node(name) is None]:
+    if unknown_names := [name for name in names if cluster.node(name) is None]:
         nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
-        raise UsageError(f"The cluster has no node {missing[0]}. Its nodes: {nodes}")
-    found = stopping(cluster, names)
-    # a restart can give the lead to a copy that lacks messages
-    if (found.needs_second_sample or Copies(cluster).doubtful) and request.is_live:
-        found = stopping(run_interruptible(sampled_again(cluster, partial(observe, request, secrets))), names)
-    text = (
-        json.dumps(stopping_document(found), indent=2)
-        if is_json
-        else "\n".join(stopping_lines(found, len(cluster.nodes)))
-    )
-    if not is_json and found.is_safe and found.unknown and is_blind(cluster):
-        making = credentials_command(cluster, request)
-        text += f"\nTo see all streams, run `{shell_line(*making)}` once." if making else "\nUse --creds FILE."
-    if not is_json:
-        text = "\n".join((text, *scaling_lines(cluster, names)))
+        raise UsageError(f"The cluster has no node {unknown_names[0]}. Its nodes: {nodes}")
+    decision = stopping(cluster, names)
+    # a restart can give the lead to a replica that lacks messages
+    needs_second_sample = decision.needs_second_sample or Copies(cluster).doubtful
+    if needs_second_sample and request.is_live:
+        resampled_cluster = run_interruptible(sampled_again(cluster, partial(observe, request, secrets)))
+        decision = stopping(resampled_cluster, names)
+    text = json.dumps(stopping_document(decision), indent=2) if is_json else _text(decision, names, cluster, request)
     # mask first: wrapping can break a secret across lines
     text, masked_count = secrets.clean(text)
     if not is_json:
         text = wrapped_prose(sys.stdout, text.split("\n"))
     write_clean(f"{text}\n", secrets, masked=masked_count)
-    if not found.is_safe:
+    if not decision.is_safe:
         return NO
-    return UNKNOWN if found.unknown else 0
+    return UNKNOWN if decision.unknown else 0
+
+
+def _text(decision: Stopping, names: tuple[str, ...], cluster: Cluster, request: Request) -> str:
+    """Return the answer for a person. If it is unknown for lack of the system account, say how to get that."""
+    from symphony_doctor.model.command import shell_line
+    from symphony_doctor.reports.stopping import scaling_lines, stopping_lines
+    from symphony_doctor.safety.blind_restart import is_blind
+    from symphony_doctor.workflows.next_command import credentials_command
+
+    text = "\n".join(stopping_lines(decision, len(cluster.nodes)))
+    if decision.is_safe and decision.unknown and is_blind(cluster):
+        suggested = credentials_command(cluster, request)
+        text += f"\nTo see all streams, run `{shell_line(*suggested)}` once." if suggested else "\nUse --creds FILE."
+    return "\n".join((text, *scaling_lines(cluster, names)))
 
 
 hide_options(command, "urls", "load_balancers", "samples", "interval")

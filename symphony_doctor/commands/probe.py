@@ -35,7 +35,8 @@ def command(target: Target, reporting: ReportOptions) -> int:
 
     request = request_of(target)
     loaded = load_checks(reporting.checks_directories, request.judging)
-    checks = choose(Loaded(loaded.of_probe, loaded.broken), codes(reporting.selected), codes(reporting.ignored))
+    probe_checks = Loaded(loaded.of_probe, loaded.broken)
+    checks = choose(probe_checks, codes(reporting.selected), codes(reporting.ignored))
     if reporting.output is not None:
         check_writable(reporting.output)
     secrets = new_secrets()

@@ -63,7 +63,8 @@ def command(target: Target, name: str, options: RepairOptions, is_json: bool) ->
         raise UsageError("remove-node needs a running cluster, so it cannot be used with --offline or a bundle")
     checks = load_checks(None, request.judging).checks
     session = open_session(request, options, checks, is_json=is_json, needs_terminal=True)
-    result = run_interruptible(NodeRemoval(name, session, Consent(pauses=options.allow_pause)).run())
+    accepted_risks = Consent(pauses=options.allow_pause)
+    result = run_interruptible(NodeRemoval(name, session, accepted_risks).run())
     session.dialogue.tell(result_text(result))
     if is_json:
         write_json(result_document(result), session.dialogue.secrets)

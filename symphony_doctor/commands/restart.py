@@ -82,12 +82,12 @@ def command(
         raise UsageError("--run: the command is empty")
     request = request_of(target, is_for_change=True)
     # an operator restarts nodes to put edits into effect; the plan names those that take something away
-    consent = Consent(allow_pause, allow_unknown, options.confirmed, planned=frozenset({Ground.EDIT}))
-    session = open_session(request, options, load_checks(None, request.judging).checks, is_json=is_json)
-    wanted = RestartOptions(
-        names, while_down or "", consent, RECOVERY_SECONDS if wait is None else wait, resumes=not no_resume
-    )
-    result = run_interruptible(RollingRestart(session, wanted).run())
+    accepted_risks = Consent(allow_pause, allow_unknown, options.confirmed, planned=frozenset({Ground.EDIT}))
+    checks = load_checks(None, request.judging).checks
+    session = open_session(request, options, checks, is_json=is_json)
+    recovery_seconds = RECOVERY_SECONDS if wait is None else wait
+    restart_options = RestartOptions(names, while_down or "", accepted_risks, recovery_seconds, resumes=not no_resume)
+    result = run_interruptible(RollingRestart(session, restart_options).run())
     session.dialogue.tell(result.message)
     if is_json:
         write_json(msgspec.to_builtins(result), session.dialogue.secrets)

@@ -8,7 +8,7 @@ import shutil
 import sys
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Never
@@ -62,17 +62,19 @@ from symphony_doctor.workflows.check_selection import choose, load_checks, not_l
 from symphony_doctor.workflows.diagnose import diagnose_cluster, for_this_reader, new_secrets, write
 
 if TYPE_CHECKING:
+    from symphony_doctor.engine.load import Loaded
+    from symphony_doctor.model.check import Check
     from symphony_doctor.reports.json_v1 import ReportV1
 
 _MAX_CHANGES = 6
-_KEPT = 10
-_USUAL_PAUSE = 5.0
-_LONGEST_PAUSE = 60.0
-_SHARE = 0.01
-"""Of a core, which watching a healthy cluster may use."""
+_DEFAULT_KEPT_BUNDLES = 10
+_USUAL_PAUSE_SECONDS = 5.0
+_MAX_PAUSE_SECONDS = 60.0
+_MAX_PROCESSOR_SHARE = 0.01
+"""The share of one core that watching a healthy cluster may use."""
 
-_FINDING = lazy_pattern(r"(?:[A-Z]{2,5}|K8)\d{3}-[0-9a-f]{10}\S*")
-_CLEARED = "\x1b[H\x1b[2J\x1b[3J"
+_FINDING_ID = lazy_pattern(r"(?:[A-Z]{2,5}|K8)\d{3}-[0-9a-f]{10}\S*")
+_CLEAR_SCREEN = "\x1b[H\x1b[2J\x1b[3J"
 """Cursor home, screen and what was scrolled out cleared (ECMA-48, xterm)."""
 
 
@@ -175,7 +177,10 @@ WATCH: Final = OptionSet(
         help="With --watch: write a bundle to DIR whenever a root cause appears.",
     ),
     Option(
-        "--keep", type=click.IntRange(1), metavar="N", help=f"With --capture: keep the newest N.  [default: {_KEPT}]"
+        "--keep",
+        type=click.IntRange(1),
+        metavar="N",
+        help=f"With --capture: keep the newest N.  [default: {_DEFAULT_KEPT_BUNDLES}]",
     ),
 )
 NO_SSH: Final = Option(
@@ -204,53 +209,80 @@ async def keep_watching(
     save: Callable[[Report], None] | None = None,
     capture: Callable[[Report], Awaitable[str]] | None = None,
 ) -> Never:
-    """Look every so many seconds until interrupted. A terminal is redrawn; elsewhere each change is a line.
+    """Diagnose the cluster again and again until the user interrupts it, and show what changes.
 
-    ``run_checks`` is given the request and the hosts of the nodes. Connections, and what rarely changes, last for all
-    looks. ``save`` writes each report to a file instead. ``capture`` gets each report, and returns a line to show.
+    A diagnosis begins ``every`` seconds after the last one began. Without that value, the pause depends on the cost of
+    a diagnosis. ``save`` writes each report to a file, instead of showing it. ``capture`` can write a bundle for a
+    report, and then returns a notice. All diagnoses share their connections, and the data that rarely changes.
     """
-    color = is_colored(color=color)
-    before: Report | None = None
-    changes: deque[str] = deque(maxlen=_MAX_CHANGES)
+    display = _WatchDisplay(secrets, color=is_colored(color=color))
+    previous_summary: Report | None = None
     async with node_hosts(request.directories, request.environment) as hosts, Session() as session:
         while True:
             began = time.monotonic()
-            used = _processor_seconds()
-            report = await run_checks(replace(request, session=session), hosts=hosts, before=before)
+            processor_seconds_before = _processor_seconds()
+            report = await run_checks(replace(request, session=session), hosts=hosts, before=previous_summary)
             await session.tidy()
-            shown = summarise(report)
-            lines = list(change_lines(before, shown))
-            changes.extend(lines if before is not None else ())
-            if save is not None:
-                save(report)
+            summary = summarise(report)
+            if save is None:
+                display.show_report(summary, previous_summary)
             else:
-                _show(shown, lines, changes, secrets, color=color)
-            if capture is not None and (words := await capture(report)):
-                changes.append(line := f"{time.strftime('%H:%M:%S', time.gmtime())} {one_line(words)}")
-                _show(shown, [line], changes, secrets, color=color)
-            before = shown
-            pause = every or watch_pause(_processor_seconds() - used, is_healthy=report.is_healthy)
-            await asyncio.sleep(max(0.1, pause - (time.monotonic() - began)))
+                display.record_changes(summary, previous_summary)
+                save(report)
+            if capture is not None and (notice := await capture(report)):
+                display.show_notice(summary, notice)
+            previous_summary = summary
+
+            processor_seconds = _processor_seconds() - processor_seconds_before
+            period = every or watch_pause(processor_seconds, is_healthy=report.is_healthy)
+            elapsed = time.monotonic() - began
+            await asyncio.sleep(max(0.1, period - elapsed))
             await hosts.reconnect()
 
 
-def _show(report: Report, lines: list[str], changes: Iterable[str], secrets: Secrets, *, color: bool) -> None:
-    """Redraw a terminal, with the latest ``changes`` above the verdict; elsewhere print the new ``lines``."""
-    if is_screen(sys.stdout):
-        from symphony_doctor.reports.text.screen import to_screen
+class _WatchDisplay:
+    """The output of ``--watch``. A terminal is redrawn with the latest changes; elsewhere each change is a line."""
 
-        page = to_screen(
-            for_this_reader(report), width=shutil.get_terminal_size().columns, color=color, changes=tuple(changes)
-        )
-        write_clean(_CLEARED + page, secrets)
-    elif lines:
-        write_clean("".join(f"{line}\n" for line in lines), secrets)
-    sys.stdout.flush()
+    def __init__(self, secrets: Secrets, *, color: bool) -> None:
+        self._secrets = secrets
+        self._color = color
+        self._latest_changes: deque[str] = deque(maxlen=_MAX_CHANGES)
+
+    def record_changes(self, report: Report, previous: Report | None) -> list[str]:
+        """Return a line for each change since the previous report. Remember them, unless this is the first report."""
+        lines = list(change_lines(previous, report))
+        if previous is not None:
+            self._latest_changes.extend(lines)
+        return lines
+
+    def show_report(self, report: Report, previous: Report | None) -> None:
+        """Show a new report, with its changes since the previous one."""
+        self._show(report, self.record_changes(report, previous))
+
+    def show_notice(self, report: Report, notice: str) -> None:
+        """Show a notice like a change, with the time in UTC."""
+        line = f"{time.strftime('%H:%M:%S', time.gmtime())} {one_line(notice)}"
+        self._latest_changes.append(line)
+        self._show(report, [line])
+
+    def _show(self, report: Report, new_lines: list[str]) -> None:
+        """Redraw a terminal, with the latest changes above the verdict; elsewhere print the new lines."""
+        if is_screen(sys.stdout):
+            from symphony_doctor.reports.text.screen import to_screen
+
+            width = shutil.get_terminal_size().columns
+            changes = tuple(self._latest_changes)
+            page = to_screen(for_this_reader(report), width=width, color=self._color, changes=changes)
+            write_clean(_CLEAR_SCREEN + page, self._secrets)
+        elif new_lines:
+            write_clean("".join(f"{line}\n" for line in new_lines), self._secrets)
+        sys.stdout.flush()
 
 
-def _capturing(
+def _capture_callback(
     directory: Path | None, keep: int, request: Request, secrets: Secrets
 ) -> Callable[[Report], Awaitable[str]] | None:
+    """Return the function that writes a bundle when a root cause appears; ``None`` without ``--capture``."""
     if directory is None:
         return None
     from symphony_doctor.workflows.capture import Capturer
@@ -258,9 +290,12 @@ def _capturing(
     return Capturer(directory, keep, request, secrets).consider
 
 
-def watch_pause(used: float, *, is_healthy: bool) -> float:
-    """Return the seconds from one look to the next, by the processor seconds that a look takes."""
-    return min(pause_after(used, _USUAL_PAUSE, share=_SHARE), _LONGEST_PAUSE) if is_healthy else _USUAL_PAUSE
+def watch_pause(processor_seconds: float, *, is_healthy: bool) -> float:
+    """Return the seconds from one diagnosis to the next. For a healthy cluster, a costly diagnosis runs less often."""
+    if not is_healthy:
+        return _USUAL_PAUSE_SECONDS
+    pause = pause_after(processor_seconds, _USUAL_PAUSE_SECONDS, share=_MAX_PROCESSOR_SHARE)
+    return min(pause, _MAX_PAUSE_SECONDS)
 
 
 def _processor_seconds() -> float:
@@ -298,35 +333,46 @@ def command(
     is_for_person = is_interactive() and reporting.format_ == "terminal" and reporting.output is None
     # a repair must not widen its reach by itself, and a watch would log in again for hours
     tries_ssh = is_for_person and not (no_ssh or fix or watching.watch)
-    return diagnose(request_of(target, is_for_change=fix, tries_ssh=tries_ssh), reporting, watching, options, fix=fix)
+    request = request_of(target, is_for_change=fix, tries_ssh=tries_ssh)
+    return diagnose(request, reporting, watching, options, fix=fix)
 
 
 def _check_options(
     request: Request, reporting: ReportOptions, watching: WatchOptions, options: RepairOptions, *, fix: bool
 ) -> None:
-    """Raise ``UsageError`` for options that contradict each other."""
-    format_ = reporting.format_
-    output = reporting.output
-    wait = reporting.wait
-    watch = watching.watch
-    capture = watching.capture
-    keep = watching.keep
-    if request.bundles and (fix or wait):
+    """Raise ``UsageError`` for options that contradict each other, or that need another option."""
+    if request.bundles and (fix or reporting.wait):
         raise UsageError("--bundle contains past data and cannot be used with --wait, --fix or fix")
-    unused = {"--dry-run": options.dry_run, "--yes": options.yes, "--restart": options.restart}
-    unused |= {"--system-key": options.system_key, "--allow-pause": options.allow_pause}
-    if not fix and any(unused.values()):
-        raise UsageError(f"{next(name for name, is_given in unused.items() if is_given)} works only with --fix")
-    if (capture is not None and not watch) or (keep is not None and capture is None):
-        raise UsageError("--keep works only with --capture" if capture is None else "--capture works only with --watch")
-    if watch:
-        if format_ != "terminal" and output is None:
-            raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
-        bundle = bool(request.bundles)
-        is_narrowed = reporting.baseline is not None
-        others = {"--fix": fix, "--wait": bool(wait), "--bundle": bundle, "--baseline": is_narrowed}
-        if given := [name for name, is_given in others.items() if is_given]:
-            raise UsageError(f"--watch cannot be used with {' or '.join(given)}")
+    repair_flags = {
+        "--dry-run": options.dry_run,
+        "--yes": options.yes,
+        "--restart": options.restart,
+        "--system-key": options.system_key,
+        "--allow-pause": options.allow_pause,
+    }
+    given_repair_flags = [name for name, is_given in repair_flags.items() if is_given]
+    if given_repair_flags and not fix:
+        raise UsageError(f"{given_repair_flags[0]} works only with --fix")
+    if watching.capture is not None and not watching.watch:
+        raise UsageError("--capture works only with --watch")
+    if watching.keep is not None and watching.capture is None:
+        raise UsageError("--keep works only with --capture")
+    if watching.watch:
+        _check_watch_options(request, reporting, fix=fix)
+
+
+def _check_watch_options(request: Request, reporting: ReportOptions, *, fix: bool) -> None:
+    """Raise ``UsageError`` for options that cannot be used with ``--watch``."""
+    if reporting.format_ != "terminal" and reporting.output is None:
+        raise UsageError("--watch with --format also needs --output FILE, which is replaced after each diagnosis")
+    conflicting_options = {
+        "--fix": fix,
+        "--wait": bool(reporting.wait),
+        "--bundle": bool(request.bundles),
+        "--baseline": reporting.baseline is not None,
+    }
+    if given := [name for name, is_given in conflicting_options.items() if is_given]:
+        raise UsageError(f"--watch cannot be used with {' or '.join(given)}")
 
 
 def diagnose(
@@ -338,55 +384,104 @@ def diagnose(
     fix: bool,
     say_on_stdout: bool = False,
 ) -> int:
-    """Diagnose, watch or repair a cluster, and return the exit status."""
-    format_ = reporting.format_
-    output = reporting.output
-    wait = reporting.wait
-    watch = watching.watch
-    capture = watching.capture
-    keep = watching.keep
+    """Run the selected checks on a cluster: once, repeatedly with ``--watch``, or with repairs. Return the exit status.
+
+    With ``say_on_stdout``, a repair prints its plan and its progress to standard output.
+    """
     _check_options(request, reporting, watching, options, fix=fix)
     carry_checks(reporting.checks_directories)
     loaded = load_checks(reporting.checks_directories, request.judging)
-    findings = frozenset(each for each in codes(reporting.selected) if _FINDING.fullmatch(each))
-    if findings and not fix:
-        raise UsageError(f"--select {min(findings)} is the ID of a finding, which works only with fix. Use its code")
-    wanted = [each.partition("-")[0] if each in findings else each for each in codes(reporting.selected)]
-    checks = choose(loaded, wanted, codes(reporting.ignored))
-    if output is not None:
-        check_writable(output)
-    repair_options = replace(options, findings=findings)
-    request = replace(request, repair_credentials=repair_options.credentials, journal=options.journal)
-    secrets = new_secrets()
-    problems = not_loaded(loaded)
+    check_codes, finding_ids = _parse_selection(reporting.selected, fix=fix)
+    checks = choose(loaded, check_codes, codes(reporting.ignored))
+    if reporting.output is not None:
+        check_writable(reporting.output)
+    request = replace(request, repair_credentials=options.credentials, journal=options.journal)
     journal = options.journal or default_directory(request.environment)
-
-    def marked(report: Report) -> Report:
-        # `verify` selects its checks itself, and has a verdict of its own
-        return replace(report, is_narrowed=request.verification is None and len(report.results) < len(loaded.checks))
-
-    async def run_checks(request: Request, **options: Any) -> Report:  # noqa: ANN401 - passed on
-        return marked(await diagnose_cluster(request, checks, secrets, journal, problems=problems, **options))
-
+    diagnosis = _Diagnosis(request, loaded, checks, reporting, new_secrets(), journal)
     if fix:
+        return diagnosis.repair(replace(options, findings=finding_ids), say_on_stdout=say_on_stdout)
+    if watching.watch:
+        diagnosis.watch(watching)  # it ends only with an interrupt
+    return diagnosis.run_once()
+
+
+def _parse_selection(selected: tuple[str, ...], *, fix: bool) -> tuple[list[str], frozenset[str]]:
+    """Return the codes of the checks that ``--select`` needs, and the IDs of the findings that it names.
+
+    An ID begins with the code of its check. Raises ``UsageError`` for an ID without a repair.
+    """
+    entries = codes(selected)
+    finding_ids = frozenset(entry for entry in entries if _FINDING_ID.fullmatch(entry))
+    if finding_ids and not fix:
+        raise UsageError(f"--select {min(finding_ids)} is the ID of a finding, which works only with fix. Use its code")
+    check_codes = [entry.partition("-")[0] if entry in finding_ids else entry for entry in entries]
+    return check_codes, finding_ids
+
+
+class _Diagnosis(Struct, frozen=True):
+    """A cluster with the selected ``checks``, and the three ways to run them. ``loaded`` has all checks."""
+
+    request: Request
+    loaded: Loaded
+    checks: Sequence[Check]
+    reporting: ReportOptions
+    secrets: Secrets
+    journal: Path
+
+    def run_once(self) -> int:
+        """Diagnose the cluster, write the report, and return the exit status."""
+        wait = self.reporting.wait or 0.0
+        report = run_interruptible(self._run_checks(self.request, wait=wait, stoppable=True))
+        return self.reporting.finish(report, self.secrets)
+
+    def watch(self, watching: WatchOptions) -> None:
+        """Diagnose the cluster until the user interrupts it."""
+        save = partial(self.reporting.write, secrets=self.secrets) if self.reporting.output else None
+        keep = watching.keep or _DEFAULT_KEPT_BUNDLES
+        capture = _capture_callback(watching.capture, keep, self.request, self.secrets)
+        color = not self.reporting.no_color
+        run_interruptible(
+            keep_watching(
+                self._run_checks,
+                self.request,
+                self.secrets,
+                every=watching.every,
+                color=color,
+                save=save,
+                capture=capture,
+            )
+        )
+
+    def repair(self, options: RepairOptions, *, say_on_stdout: bool) -> int:
+        """Diagnose and repair the cluster, write the report of its new state, and return the exit status."""
         from symphony_doctor.workflows.fix.repair import diagnose_and_repair
         from symphony_doctor.workflows.sessions import open_session
 
+        reporting = self.reporting
+        problems = not_loaded(self.loaded)
         session = open_session(
-            request, repair_options, loaded.checks, problems, secrets=secrets, is_json=not say_on_stdout
+            self.request, options, self.loaded.checks, problems, secrets=self.secrets, is_json=not say_on_stdout
         )
-        shown = choose(loaded, (), codes(reporting.ignored)) if format_ == "terminal" and output is None else ()
+        # a person gets the final report of all checks, not only of those that were selected for the repair
+        is_for_person = reporting.format_ == "terminal" and reporting.output is None
+        shown_checks = choose(self.loaded, (), codes(reporting.ignored)) if is_for_person else ()
         plugins = providers(reporting.checks_directories)
-        done = run_interruptible(diagnose_and_repair(session, checks, plugins, wait or 0.0, shown=shown))
-        if done.shown is None and say_on_stdout and not reporting.verbose:
+        wait = reporting.wait or 0.0
+        result = run_interruptible(diagnose_and_repair(session, self.checks, plugins, wait, shown=shown_checks))
+        needs_only_verdict = result.shown is None and say_on_stdout and not reporting.verbose
+        if needs_only_verdict:
             reporting = replace(reporting, quiet=True)
-        return reporting.finish(
-            marked(done.report), secrets, has_failed_repair=done.has_failed, shown=done.shown and marked(done.shown)
-        )
-    if watch:
-        save = partial(reporting.write, secrets=secrets) if output else None
-        repeat = partial(
-            keep_watching, run_checks, request, secrets, every=watching.every, color=not reporting.no_color
-        )
-        run_interruptible(repeat(save=save, capture=_capturing(capture, keep or _KEPT, request, secrets)))
-    return reporting.finish(run_interruptible(run_checks(request, wait=wait or 0.0, stoppable=True)), secrets)
+        report = self._mark_if_narrowed(result.report)
+        shown_report = self._mark_if_narrowed(result.shown) if result.shown else None
+        return reporting.finish(report, self.secrets, has_failed_repair=result.has_failed, shown=shown_report)
+
+    async def _run_checks(self, request: Request, **options: Any) -> Report:  # noqa: ANN401 - passed on
+        problems = not_loaded(self.loaded)
+        report = await diagnose_cluster(request, self.checks, self.secrets, self.journal, problems=problems, **options)
+        return self._mark_if_narrowed(report)
+
+    def _mark_if_narrowed(self, report: Report) -> Report:
+        """Record in a report whether it covers only some of the checks."""
+        # `verify` selects its checks itself, and has a verdict of its own
+        is_narrowed = self.request.verification is None and len(report.results) < len(self.loaded.checks)
+        return replace(report, is_narrowed=is_narrowed)

@@ -57,15 +57,18 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
 
     request = request_of(target)
     secrets = new_secrets()
-    cluster = with_assigned_streams(run_interruptible(observe(replace(request, reads_meta_log=True), secrets)))
+    observed_cluster = run_interruptible(observe(replace(request, reads_meta_log=True), secrets))
+    cluster = with_assigned_streams(observed_cluster)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else _PIPE_WIDTH
-    missing = tuple(unknown_stream_lines(cluster))
+    problems = tuple(unknown_stream_lines(cluster))
     with checking_notice(cluster):
         rows = stream_rows(cluster, placements_of(cluster), Filter(accounts, names, faulty))
         document = (
-            streams_json(cluster, rows) if is_json else list_streams(cluster, rows, problems=missing, width=width)
+            streams_json(cluster, rows) if is_json else list_streams(cluster, rows, problems=problems, width=width)
         )
     write_clean(document, secrets, form=Form.QUOTED if is_json else Form.PLAIN)
-    for line in missing if is_json else ():
-        print_notice(line)
-    return UNPROVEN if any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes else 0
+    if is_json:  # the text form contains these lines itself
+        for line in problems:
+            print_notice(line)
+    is_incomplete = any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes
+    return UNPROVEN if is_incomplete else 0

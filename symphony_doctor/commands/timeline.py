@@ -69,23 +69,28 @@ def command(
     request = request_of(target)
     secrets = new_secrets()
     # the repairs of this machine are not those of somebody else's bundle
-    repairs = journal or (None if request.bundles else default_directory(request.environment))
-    timeline, cluster = run_interruptible(read_timeline(request, since, until, repairs, secrets))
-    (timeline, name), masked = secrets.clean_value((timeline, cluster.name))
+    journal_directory = journal or (None if request.bundles else default_directory(request.environment))
+    timeline, cluster = run_interruptible(read_timeline(request, since, until, journal_directory, secrets))
+    (timeline, cluster_name), masked_count = secrets.clean_value((timeline, cluster.name))
     if is_json:
-        document = json.dumps(timeline_document(timeline, name), indent=2) + "\n"
+        document = json.dumps(timeline_document(timeline, cluster_name), indent=2) + "\n"
     else:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
-        document = timeline_screen(timeline, name, width=width, color=is_colored(color=not no_color), verbose=verbose)
+        document = timeline_screen(
+            timeline, cluster_name, width=width, color=is_colored(color=not no_color), verbose=verbose
+        )
     for line in cluster.unseen:
         print_notice(secrets.redact(one_line(line)))
     form = Form.QUOTED if is_json else Form.PLAIN
-    write_clean(ascii_only(document) if is_ascii() else document, secrets, form=form, masked=masked)
-    failed = any(
-        isinstance(node.log, Missing) and node.log.state is not State.NOT_ASKED and not node.log.is_absence
-        for node in cluster.nodes
-    )
-    return UNPROVEN if failed or cluster.unseen or not any(lane.covered for lane in timeline.lanes) else 0
+    write_clean(ascii_only(document) if is_ascii() else document, secrets, form=form, masked=masked_count)
+    has_unreadable_log = any(_is_unreadable(node.log) for node in cluster.nodes)
+    has_any_log = any(lane.covered for lane in timeline.lanes)
+    return UNPROVEN if has_unreadable_log or cluster.unseen or not has_any_log else 0
+
+
+def _is_unreadable(log: object) -> bool:
+    """Tell whether the reading of a log has failed. A log that does not exist, or was not asked for, has not."""
+    return isinstance(log, Missing) and log.state is not State.NOT_ASKED and not log.is_absence
 
 
 hide_options(command, "urls", "load_balancers", "samples", "interval", "debug_pods")

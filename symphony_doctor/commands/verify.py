@@ -16,13 +16,13 @@ from symphony_doctor.commands.run import FIX, REPAIRS, REPORT, ReportOptions, Wa
 from symphony_doctor.errors import UsageError
 from symphony_doctor.sources.request import Verification
 
-_CHECKS: Final = ("JS025", "JS026")
+_STORED_MESSAGE_CHECKS: Final = ("JS025", "JS026")
 
 RATE: Final = Option("--rate", metavar="SIZE", help="Read at most SIZE per second, on all nodes together, such as 20M.")
 
 
 def verification_of(streams: tuple[str, ...], rate: str | None) -> Verification:
-    """Return what the arguments ask for. Raises ``UsageError``."""
+    """Return which streams to verify, and how many bytes per second to read at most. Raises ``UsageError``."""
     for name in streams:
         if not name or "/" in name:
             raise UsageError(
@@ -59,4 +59,4 @@ def command(
     """  # noqa: D301 - \b keeps click from joining lines
     verification = verification_of(streams, rate)
     request = replace(request_of(target), verification=verification)
-    return diagnose(request, replace(reporting, selected=_CHECKS), WatchOptions(), options, fix=fix)
+    return diagnose(request, replace(reporting, selected=_STORED_MESSAGE_CHECKS), WatchOptions(), options, fix=fix)

@@ -68,13 +68,17 @@ _NAME_PATTERNS = {
 
 
 def _complaint(**options: str | None) -> Complaint:
-    """Return a complaint with the names of the options. Raise ``UsageError`` for invalid or conflicting ones."""
+    """Return a complaint about the objects that options such as ``--bucket`` name.
+
+    Raises ``UsageError`` for an invalid name, a secret in the place of a name, and options that exclude each other.
+    """
     names = {key.removeprefix("of_"): name for key, name in options.items() if name is not None}
     for kind, name in names.items():
         if has_secret(name):
             raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
         pattern = _NAME_PATTERNS.get(kind, r"[^\s.*>]+")
-        if len(name) > LONGEST // 4 or not name.isprintable() or not re.fullmatch(pattern, name):
+        is_valid = len(name) <= LONGEST // 4 and name.isprintable() and re.fullmatch(pattern, name)
+        if not is_valid:
             rule = _NAME_RULES.get(kind, _DEFAULT_NAME_RULE)
             raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {rule}")
     for option, alternative in (("bucket", "stream"), ("key", "object")):
@@ -85,9 +89,10 @@ def _complaint(**options: str | None) -> Complaint:
 
 def _require_bucket(complaint: Complaint) -> None:
     """Raise if a key or an object is named without its bucket."""
-    named = complaint.with_names_in(f"{complaint.error} {complaint.subject}")
-    if named.entry and not named.has_bucket:
-        raise UsageError(f"--{'key' if named.key else 'object'} needs its bucket. Add --bucket NAME")
+    completed = complaint.with_names_in(f"{complaint.error} {complaint.subject}")
+    if completed.entry and not completed.has_bucket:
+        option = "--key" if completed.key else "--object"
+        raise UsageError(f"{option} needs its bucket. Add --bucket NAME")
 
 
 class _Presentation(Struct, frozen=True):
@@ -113,13 +118,18 @@ class _Presentation(Struct, frozen=True):
         write_clean(document, secrets, self.output, form=FORMS.get(self.format_, Form.PLAIN), masked=masked)
 
 
-def _error_text(words: tuple[str, ...], *, has_names: bool) -> str:
-    """Return the arguments, or standard input for ``-``. A pipe is also read if nothing else is given."""
+def _error_text(arguments: tuple[str, ...], *, has_names: bool) -> str:
+    """Return the error that the user asks about: the arguments, or standard input for ``-``.
+
+    A pipe is also read if the command has neither arguments nor names. Raises ``UsageError`` if the input is too
+    large,
+    or is empty after ``-``.
+    """
     is_piped = sys.stdin is not None and not sys.stdin.isatty()
-    asks_for_stdin = words == ("-",)
-    has_only_pipe = is_piped and not words and not has_names
+    asks_for_stdin = arguments == ("-",)
+    has_only_pipe = is_piped and not arguments and not has_names
     if not (asks_for_stdin or has_only_pipe):
-        return " ".join(words)
+        return " ".join(arguments)
     if sys.stdin is not None and not is_piped:
         click.echo("Paste the error, and end it with Ctrl-D.", err=True)
     try:
@@ -152,7 +162,7 @@ class _Command(GroupedCommand):
 
 
 @click.command("why", cls=_Command)
-@click.argument("words", metavar="[ERROR]", nargs=-1)
+@click.argument("error_arguments", metavar="[ERROR]", nargs=-1)
 @OptionSet(
     "names",
     _complaint,
@@ -170,7 +180,7 @@ class _Command(GroupedCommand):
 )
 @FAIL_ON
 def command(
-    words: tuple[str, ...],
+    error_arguments: tuple[str, ...],
     names: Complaint,
     as_user: Path | None,
     listen: float | None,
@@ -192,18 +202,13 @@ def command(
       symphony-doctor why --as api-key.creds --bucket ext_jobs --key job.17
       symphony-doctor why --as api-key.creds --listen 30s
     """  # noqa: D301 - \b keeps click from joining lines
-    from symphony_doctor.why.pasted_error import complaint_of
     from symphony_doctor.why.report import to_document, to_screen
     from symphony_doctor.workflows.why import find_cause
 
     if as_user is not None and has_secret(str(as_user)):
         raise UsageError(f"--as: {MASK} is a seed or a JWT, not a path. {_USE_A_FILE}")
     secrets = new_secrets()
-    has_names = names != Complaint() or as_user is not None
-    complaint = complaint_of(_error_text(words, has_names=has_names), names)
-    if complaint == Complaint() and as_user is None:
-        raise UsageError("Give an error text, or a name with --account, --bucket, --stream, --subject or --consumer")
-    _require_bucket(complaint)
+    complaint = _read_complaint(error_arguments, names, has_user=as_user is not None)
     warn_of_plain_text(presentation.output, presentation.format_, _FORMATS)
     if presentation.output is not None:
         check_writable(presentation.output)
@@ -216,17 +221,34 @@ def command(
         raise
     if not request.network and (listen or user):
         raise UsageError("--listen and --as need the running cluster, and cannot be used with --bundle or --offline")
+
     loaded = load_checks(None, request.judging)
     result = run_interruptible(find_cause(request, loaded.checks, secrets, complaint, user, listen, not_loaded(loaded)))
+
+    # the pasted error can contain secrets too
     redacted_complaint = replace(result.complaint, error=secrets.redact(result.complaint.error))
-    result, masked = secrets.clean_value(replace(result, complaint=redacted_complaint))
+    result, masked_count = secrets.clean_value(replace(result, complaint=redacted_complaint))
     if presentation.format_ == "terminal" and presentation.output is None:
         result = replace(result, report=for_this_reader(result.report))
-    screen = partial(to_screen, result, verbose=presentation.verbose)
-    presentation.write(screen, partial(to_document, result), secrets, masked)
+    render_screen = partial(to_screen, result, verbose=presentation.verbose)
+    presentation.write(render_screen, partial(to_document, result), secrets, masked_count)
+
+    # a link that fails counts as an error, and gives the same status as a failed repair
     threshold = Severity[fail_on.upper()]
-    has_failed = result.answer.failed is not None and threshold <= Severity.ERROR
-    status = exit_status(result.report, threshold, has_failed_repair=has_failed)
+    has_failed_link = result.answer.failed is not None and threshold <= Severity.ERROR
+    status = exit_status(result.report, threshold, has_failed_repair=has_failed_link)
     if status == 0 and result.answer.is_unproven:
         return UNPROVEN
     return status
+
+
+def _read_complaint(error_arguments: tuple[str, ...], names: Complaint, *, has_user: bool) -> Complaint:
+    """Combine the error text with the ``names`` of the options. Raises ``UsageError`` if there is nothing to follow."""
+    from symphony_doctor.why.pasted_error import complaint_of
+
+    has_names = names != Complaint() or has_user
+    complaint = complaint_of(_error_text(error_arguments, has_names=has_names), names)
+    if complaint == Complaint() and not has_user:
+        raise UsageError("Give an error text, or a name with --account, --bucket, --stream, --subject or --consumer")
+    _require_bucket(complaint)
+    return complaint
