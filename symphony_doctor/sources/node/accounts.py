@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,7 @@ from symphony_doctor.sources.node.tokens import TokenReader
 SMALL_LIMIT: Final = 1024 * 1024
 """Bytes of a JWT; nats-server refuses larger ones."""
 
-_DELETED: Final = ".jwt.deleted"
+_DELETED_SUFFIX: Final = ".jwt.deleted"
 _MAX_DELETED: Final = 200
 
 
@@ -37,34 +37,42 @@ class ResolverDirectory(PartialRead):
         self.directory = directory
         self._read_token = read_token
         self._names: Evidence[tuple[str, ...]] | None = None
-        self._found: dict[str, AccountFile | None] = {}
-        self._left_out: set[str] = set()
+        self._files_by_name: dict[str, AccountFile | None] = {}
+        self._hung_names: set[str] = set()
         self.deleted: tuple[Token, ...] = ()
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[AccountFile, ...]]:
-        """Return all accounts, with the unread ones marked. ``over`` is why reading ended after ``seconds``."""
+        """Return the JWT files of all listed accounts, or the reason why the directory was not listed.
+
+        If reading ended early, ``over`` is the reason and ``seconds`` is the time that it had. A file that was not read
+        by then is included, with a flaw in place of its token.
+        """
         names = self._names
-        if names is None or (isinstance(names, Missing) and not self.is_complete):
+        is_listing_pending = isinstance(names, Missing) and not self.is_complete
+        if names is None or is_listing_pending:
             return over or Missing.of(Reason.READ_TIMED_OUT, str(self.directory))
         if isinstance(names, Missing):
             return names
-        known = self._found.copy()
+
+        files_by_name = self._files_by_name.copy()
         if not self.is_complete:
             # a broken or missing file may be in the middle of a write
-            known = {name: file for name, file in known.items() if not _is_doubtful(file)}
-        unread = sum(name not in known or _is_late(known[name]) for name in names.value)
-        if not unread:
-            files = tuple(file for name in names.value if (file := known[name]) is not None)
-            return Seen(self._read_token.once(files), str(self.directory), _refused(files))
+            files_by_name = {name: file for name, file in files_by_name.items() if not _needs_second_read(file)}
+        unread_count = sum(_is_pending(name, files_by_name) for name in names.value)
+        if not unread_count:
+            files = _existing_files(files_by_name[name] for name in names.value)
+            return Seen(self._read_token.once(files), str(self.directory), _why_unread(files))
+
         total = len(names.value)
-        what = f"{total - unread:,} of {total:,} account JWTs"
-        lacking = partly(what, total - unread, total, None if self.is_complete else over, seconds)
-        flaw = Flaw(lacking.state.value, "")
-        every = (
-            AccountFile(name, 0, flaw) if name not in known or _is_late(known[name]) else known[name]
+        read_count = total - unread_count
+        failure = None if self.is_complete else over
+        lacking = partly(f"{read_count:,} of {total:,} account JWTs", read_count, total, failure, seconds)
+        unread_flaw = Flaw(lacking.state.value, "")
+        files = _existing_files(
+            AccountFile(name, 0, unread_flaw) if _is_pending(name, files_by_name) else files_by_name[name]
             for name in names.value
         )
-        return Seen(tuple(file for file in every if file is not None), str(self.directory), lacking)
+        return Seen(files, str(self.directory), lacking)
 
     def is_fixed(self) -> bool:
         """Tell whether the directory is itself a symbolic link or a mount point."""
@@ -77,68 +85,74 @@ class ResolverDirectory(PartialRead):
         return disk is not None and disk.mount == str(real_path)
 
     def _read(self, mine: Reading) -> None:
+        """List the directory unless that is done, and read the JWTs that are still unread."""
         if not isinstance(self._names, Seen):
             # the listing is never skipped as hung, because nothing can be read without it
-            names = self.files.list_directory(self.directory, MAX_ENTRIES)
-            if isinstance(names, Missing):
-                self._names = names
+            listing = self.files.list_directory(self.directory, MAX_ENTRIES)
+            if isinstance(listing, Missing):
+                self._names = listing
                 return
-            self._names = replace(names, value=tuple(name for name in names.value if name.endswith(".jwt")))
-            present = frozenset(self._names.value)
-            deleted = (name for name in names.value if name.endswith(_DELETED))
-            # accounts that exist again come first, because the number read is limited
-            self.deleted = self._read_deleted(sorted(deleted, key=lambda name: name.rpartition(".")[0] not in present))
-        known = self._found
-        wanted = [
+            jwt_names = tuple(name for name in listing.value if name.endswith(".jwt"))
+            self._names = replace(listing, value=jwt_names)
+            self.deleted = self._read_deleted(listing.value, frozenset(jwt_names))
+        pending_names = [
             name
             for name in self._names.value
-            if name not in self._left_out and (name not in known or _is_late(known[name]))
+            if name not in self._hung_names and _is_pending(name, self._files_by_name)
         ]
-        for name, found in self._contents(mine, wanted):
-            known[name] = self._account_file(name, found)
-        doubtful = {name: file for name, file in known.items() if _is_doubtful(file)}
-        if doubtful:
-            time.sleep(AGAIN)
-            for name, found in self._contents(mine, [*doubtful]):
-                known[name] = self._unless_changing(doubtful[name], self._account_file(name, found))
+        for name, content in self._read_contents(mine, pending_names):
+            self._files_by_name[name] = self._account_file(name, content)
+        self._reread_broken(mine)
 
-    def _read_deleted(self, names: Sequence[str]) -> tuple[Token, ...]:
-        """Return the JWTs that a resolver keeps of deleted accounts."""
-        found = (
-            self._read_token(each.value)
-            for each in self.files.read_files(self.directory, names[:_MAX_DELETED], SMALL_LIMIT)
-            if isinstance(each, Seen)
-        )
-        return tuple(each for each in found if isinstance(each, Token))
+    def _reread_broken(self, reading: Reading) -> None:
+        """Read the broken and the missing files again after a pause, because a server may have been writing them."""
+        first_results = {name: file for name, file in self._files_by_name.items() if _needs_second_read(file)}
+        if not first_results:
+            return
+        time.sleep(AGAIN)
+        for name, content in self._read_contents(reading, [*first_results]):
+            second_result = self._account_file(name, content)
+            self._files_by_name[name] = self._unless_changing(first_results[name], second_result)
 
-    def _contents(self, mine: Reading, names: Sequence[str]) -> Iterator[tuple[str, Evidence[bytes]]]:
+    def _read_deleted(self, listing: Iterable[str], jwt_names: Container[str]) -> tuple[Token, ...]:
+        """Return the valid JWTs that a resolver keeps of deleted accounts. ``jwt_names`` are its current JWT files."""
+        deleted_names = [name for name in listing if name.endswith(_DELETED_SUFFIX)]
+        # accounts that exist again come first, because the number read is limited
+        deleted_names.sort(key=lambda name: name.removesuffix(".deleted") not in jwt_names)
+        contents = self.files.read_files(self.directory, deleted_names[:_MAX_DELETED], SMALL_LIMIT)
+        tokens = (self._read_token(content.value) for content in contents if isinstance(content, Seen))
+        return tuple(token for token in tokens if isinstance(token, Token))
+
+    def _read_contents(self, reading: Reading, names: Sequence[str]) -> Iterator[tuple[str, Evidence[bytes]]]:
+        """Yield the name and the content of each file. ``reading`` shows which file is awaited, in case it hangs."""
         contents = iter(self.files.read_files(self.directory, names, SMALL_LIMIT))
         for name in names:
             self.files.give_way()
-            self._check(mine)
-            mine.item = (name,)
-            mine.since = time.monotonic()
-            found = next(contents)
-            mine.since = None
-            yield name, found
+            self._check(reading)
+            reading.item = (name,)
+            reading.since = time.monotonic()
+            content = next(contents)
+            reading.since = None
+            yield name, content
 
     def _leave_out(self, item: tuple[str, ...]) -> None:
-        self._left_out.update(item)
+        self._hung_names.update(item)
 
-    def _account_file(self, name: str, found: Evidence[bytes]) -> AccountFile | None:
-        if isinstance(found, Seen):
-            return AccountFile(name, len(found.value), self._read_token(found.value))
-        return None if found.is_absence else AccountFile(name, 0, Flaw(found.state.value, found.why))
+    def _account_file(self, name: str, content: Evidence[bytes]) -> AccountFile | None:
+        """Decode the content of a JWT file; ``None`` if the file does not exist."""
+        if isinstance(content, Seen):
+            return AccountFile(name, len(content.value), self._read_token(content.value))
+        return None if content.is_absence else AccountFile(name, 0, Flaw(content.state.value, content.why))
 
-    def _unless_changing(self, before: AccountFile | None, again: AccountFile | None) -> AccountFile | None:
+    def _unless_changing(self, first: AccountFile | None, second: AccountFile | None) -> AccountFile | None:
         """Return the result of the second read. A file with a different flaw than before is marked as changing."""
-        if again is None or not isinstance(again.token, Flaw) or again == before:
-            return again
-        why = f"{self.directory / again.name} changed while it was read"
-        return replace(again, token=Flaw(State.CONTRADICTORY.value, why))
+        if second is None or not isinstance(second.token, Flaw) or second == first:
+            return second
+        why = f"{self.directory / second.name} changed while it was read"
+        return replace(second, token=Flaw(State.CONTRADICTORY.value, why))
 
 
-def _refused(files: tuple[AccountFile, ...]) -> Missing | None:
+def _why_unread(files: tuple[AccountFile, ...]) -> Missing | None:
     """Return the reason why some files could not be read; ``None`` if all were read."""
     flaws = [file.token for file in files if file.is_unread and isinstance(file.token, Flaw)]
     if not flaws:
@@ -147,9 +161,19 @@ def _refused(files: tuple[AccountFile, ...]) -> Missing | None:
     return Missing(State(flaws[0].reason), why)
 
 
-def _is_doubtful(file: AccountFile | None) -> bool:
+def _existing_files(files: Iterable[AccountFile | None]) -> tuple[AccountFile, ...]:
+    return tuple(file for file in files if file is not None)
+
+
+def _is_pending(name: str, files_by_name: Mapping[str, AccountFile | None]) -> bool:
+    """Tell whether a file was not read yet, or not in time."""
+    return name not in files_by_name or _has_timed_out(files_by_name[name])
+
+
+def _needs_second_read(file: AccountFile | None) -> bool:
+    """Tell whether a file was missing (``None``), or was read and has no valid JWT."""
     return file is None or (isinstance(file.token, Flaw) and not file.is_unread)
 
 
-def _is_late(file: AccountFile | None) -> bool:
+def _has_timed_out(file: AccountFile | None) -> bool:
     return file is not None and isinstance(file.token, Flaw) and file.token.reason == State.TIMED_OUT.value

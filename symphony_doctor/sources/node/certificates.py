@@ -21,8 +21,11 @@ def read_certificates(
     named: tuple[CertificateFile, ...], directory: Path, files: FileSystem = LOCAL
 ) -> tuple[PortCertificate, ...]:
     """Read the certificates that a node's server is configured to present."""
-    located = ((each, _locate(each.path, directory, files)) for each in named)
-    return tuple(PortCertificate(it.port, str(path), _certificate(it, path, files), live=False) for it, path in located)
+    certificates = []
+    for file in named:
+        path = _locate(file.path, directory, files)
+        certificates.append(PortCertificate(file.port, str(path), _read_certificate(file, path, files), live=False))
+    return tuple(certificates)
 
 
 def read_route_trust(
@@ -30,46 +33,49 @@ def read_route_trust(
 ) -> RouteTrust | None:
     """Read the signers of a node's route certificate, and the CA certificates that it accepts on routes.
 
-    Symphony uses those of the client port where the cluster block has none.
+    Symphony uses the files of the client port where the cluster block has none. Return ``None`` without a CA file,
+    if a file cannot be read, or if the certificate file also contains the private key, which is never read.
     """
-    by_port = {each.port: each for each in named}
-    file = by_port.get(Port.ROUTE) or by_port.get(Port.CLIENT)
-    if file is None or file.holds_key or not file.authorities:
+    files_by_port = {file.port: file for file in named}
+    route_file = files_by_port.get(Port.ROUTE) or files_by_port.get(Port.CLIENT)
+    if route_file is None or route_file.holds_key or not route_file.authorities:
         return None
-    certificate, authorities = (_locate(path, directory, files) for path in (file.path, file.authorities))
-    shown = files.read_file(certificate, _LIMIT)
-    accepted = files.read_file(authorities, _LIMIT)
-    if isinstance(shown, Missing) or isinstance(accepted, Missing):
+    certificate_path = _locate(route_file.path, directory, files)
+    ca_path = _locate(route_file.authorities, directory, files)
+    certificate_pem = files.read_file(certificate_path, _LIMIT)
+    ca_pem = files.read_file(ca_path, _LIMIT)
+    if isinstance(certificate_pem, Missing) or isinstance(ca_pem, Missing):
         return None
     try:
-        own = parse_signers(shown.value, str(certificate))
-        chain = parse_pem(shown.value, str(certificate)).chain
-        known = parse_signers(accepted.value, str(authorities))
-        return RouteTrust(str(certificate), (*own[:1], *(chain.signers if chain else ())), str(authorities), known)
+        leaf_signer = parse_signers(certificate_pem.value, str(certificate_path))[:1]
+        chain = parse_pem(certificate_pem.value, str(certificate_path)).chain
+        accepted_signers = parse_signers(ca_pem.value, str(ca_path))
+        chain_signers = chain.signers if chain else ()
+        return RouteTrust(str(certificate_path), (*leaf_signer, *chain_signers), str(ca_path), accepted_signers)
     except FormatError:
         return None  # another check reports a certificate that cannot be read
 
 
 def locate_client_tls(named: tuple[CertificateFile, ...], directory: Path, files: FileSystem) -> ClientTls | None:
     """Return where the files of the client port are."""
-    file = next((each for each in named if each.port is Port.CLIENT and not each.holds_key), None)
-    if file is None:
+    client_file = next((file for file in named if file.port is Port.CLIENT and not file.holds_key), None)
+    if client_file is None:
         return None
-    return ClientTls(
-        *(each and str(_locate(each, directory, files)) for each in (file.path, file.authorities, file.key))
-    )
+    written_paths = (client_file.path, client_file.authorities, client_file.key)
+    return ClientTls(*(path and str(_locate(path, directory, files)) for path in written_paths))
 
 
-def _certificate(file: CertificateFile, path: Path, files: FileSystem) -> Evidence[Certificate]:
+def _read_certificate(file: CertificateFile, path: Path, files: FileSystem) -> Evidence[Certificate]:
+    """Read and parse a certificate. A file that also contains the private key is not opened."""
     if file.holds_key:
         return Missing.of(Reason.NOT_READ, str(path), "also contains the private key and is not read")
-    found = files.read_file(path, _LIMIT)
-    if isinstance(found, Missing):
+    content = files.read_file(path, _LIMIT)
+    if isinstance(content, Missing):
         # in a copied directory, a missing file may still exist on the original machine
-        state = State.UNREADABLE if found.is_absence else found.state
-        return replace(found, state=state)
+        state = State.UNREADABLE if content.is_absence else content.state
+        return replace(content, state=state)
     try:
-        return Seen(parse_pem(found.value, str(path)), str(path))
+        return Seen(parse_pem(content.value, str(path)), str(path))
     except FormatError as error:
         return Missing.of(Reason.INVALID, str(path), str(error))
 
@@ -82,4 +88,4 @@ def _locate(written: str, directory: Path, files: FileSystem) -> Path:
     path = PurePath(written)
     if not path.is_absolute():
         return directory / path
-    return next((each for each in in_copy(directory, path) if files.kind(each) == "file"), Path(path))
+    return next((candidate for candidate in in_copy(directory, path) if files.kind(candidate) == "file"), Path(path))

@@ -18,12 +18,13 @@ from symphony_doctor.formats.position import FormatError
 from symphony_doctor.formats.secrets import find as secret_values
 from symphony_doctor.formats.secrets import harmless
 from symphony_doctor.formats.secrets.harmless import Rule, Shape
+from symphony_doctor.model.accounts import AccountFile
 from symphony_doctor.model.certificate import PortCertificate
 from symphony_doctor.model.configuration import ConfigProblem, NatsConfig, Setting, SymphonyConfig
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.identity import Flaw, Located, Token
 from symphony_doctor.model.instance import DeniedData, Instance
-from symphony_doctor.model.jetstream import Store, StoreLayout, UnusedStore
+from symphony_doctor.model.jetstream import Store, StoreLayout, StreamDirectory, UnusedStore
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.discovery.container import Container
 from symphony_doctor.sources.files.file_system import LOCAL, FileSystem, UnreachedError
@@ -131,7 +132,12 @@ class NodeReader:
         *,
         read_data: bool = True,
     ) -> None:
-        """Store the directory and its decoders. Without ``read_data``, only the configurations are read."""
+        """Store the node, its file system and the shared decoders, without reading anything.
+
+        ``environment`` and ``instance`` find the variables and the unit or process of its server, when these are
+        needed. Without ``read_data``, only the configurations are read. The private attributes collect the results,
+        so that a timeout loses nothing that was read before.
+        """
         self._read_data = read_data
         self.node = node
         self.directory = node.directory
@@ -145,17 +151,18 @@ class NodeReader:
         self._paths: NodePaths
         self._log_base = ""
         self._instance: Evidence[Instance] | None = None
-        self._nats: Evidence[NatsConfig] | None = None
-        self._symphony: Evidence[SymphonyConfig] | None = None
+        self._nats_evidence: Evidence[NatsConfig] | None = None
+        self._symphony_evidence: Evidence[SymphonyConfig] | None = None
         self._certificates: tuple[PortCertificate, ...] = ()
         self._accounts: ResolverDirectory | Missing | None = None
         self._store: StoreDirectory | Missing | None = None
         self._unused: tuple[UnusedStore, ...] = ()
-        self._is_resolver_fixed = False
+        self._is_resolver_link_or_mount = False
         self._unread_trees: Missing | None = None
         self._layout: StoreLayout | None = None
         self._denied: tuple[DeniedData, ...] = ()
-        self._over: dict[PartialRead | None, Missing] = {}
+        # why a read ended early: by the store or the resolver, and under None for any other read
+        self._failures: dict[PartialRead | None, Missing] = {}
         self._deadline = Deadline(0.0)
         self._may_be_public = False
 
@@ -168,45 +175,61 @@ class NodeReader:
         if self._may_be_public:
             await self._settle(self._read_access, self._deadline)
         if self._is_newer_than_instance():
-            await self._settle(self._find_kept_copy, self._deadline)
+            await self._settle(self._find_config_backup, self._deadline)
         return self.found()
 
     async def _read_from_nats_config(self, deadline: Deadline, store_deadline: Callable[[], Deadline] | None) -> None:
-        if await self._settle(self._read_nats_config, deadline) and self._read_data:
-            if store_deadline is not None:
-                self._deadline = deadline = store_deadline()
-            parts = [each for each in (self._store, self._accounts) if isinstance(each, PartialRead)]
-            others = (self._read_certificates, self._read_unused_stores)
-            await asyncio.gather(*(self._settle(each, deadline) for each in (*others, *parts)))
-            # after the streams: a server creates the Raft group of a stream before its directory
-            if not self._over and not await self._settle(self._read_trees, deadline):
-                self._unread_trees = self._over[None]
+        """Read nats.config, and then the certificates, the stores and the accounts whose paths it has."""
+        is_config_read = await self._settle(self._read_nats_config, deadline)
+        if not is_config_read or not self._read_data:
+            return
+        if store_deadline is not None:
+            deadline = store_deadline()
+            self._deadline = deadline
+        directories = [part for part in (self._store, self._accounts) if isinstance(part, PartialRead)]
+        reads = (self._read_certificates, self._read_unused_stores, *directories)
+        await asyncio.gather(*(self._settle(read, deadline) for read in reads))
+        if self._failures:
+            return
+        # after the streams: a server creates the Raft group of a stream before its directory
+        if not await self._settle(self._read_trees, deadline):
+            self._unread_trees = self._failures[None]
 
     def _read_trees(self) -> None:
-        """Read the layout of the store, and find the data that belongs to another user than the server."""
-        user = self._user
-        if isinstance(self.node.host, ContainerHost) and self.node.host.is_pod:
-            user = self._user_in_pod()
-        elif self.container is not None and (self.node.host is not None or user != self.container.likely_user):
-            user = None  # a repair would give the data to this user, so the file and the container must agree
+        """Read the layout of the store, and find the data that belongs to another user than the server.
+
+        Without a known user, or with root, no data counts as denied.
+        """
+        user = self._expected_data_owner()
         denied: list[DeniedData] = []
         layout = None
         if isinstance(self._store, StoreDirectory) and (user or can_have_layout(self._store.stream_count)):
             store = self._store.path
             tree = self.files.tree(store)
             layout = layout_of(tree) if tree is not None else None
-            denied += denied_in_store(store, tree, user, self.files) if user else ()
-        if isinstance(self._accounts, ResolverDirectory) and user:
-            resolver = self._accounts.directory
-            denied += denied_in_resolver(resolver, self.files.tree(resolver), user, self.files)
+            if user:
+                denied += denied_in_store(store, tree, user, self.files)
         if isinstance(self._accounts, ResolverDirectory):
-            self._is_resolver_fixed = self._accounts.is_fixed()
+            if user:
+                resolver = self._accounts.directory
+                denied += denied_in_resolver(resolver, self.files.tree(resolver), user, self.files)
+            self._is_resolver_link_or_mount = self._accounts.is_fixed()
         self._layout = layout
         self._denied = tuple(denied)
         if denied and self.container is not None:
-            unseen = Instance(has_own_network=self.container.own_network)
-            instance = self._instance.value if isinstance(self._instance, Seen) else unseen
+            # the denied data is reported as a part of the instance, so a container needs one even without a process
+            placeholder = Instance(has_own_network=self.container.own_network)
+            instance = self._instance.value if isinstance(self._instance, Seen) else placeholder
             self._instance = Seen(replace(instance, user=user), self.node.place)
+
+    def _expected_data_owner(self) -> int | None:
+        """Return the user who should own the node's data; ``None`` if that is not certain."""
+        user = self._user
+        if isinstance(self.node.host, ContainerHost) and self.node.host.is_pod:
+            return self._user_in_pod()
+        if self.container is not None and (self.node.host is not None or user != self.container.likely_user):
+            return None  # a repair would give the data to this user, so the file and the container must agree
+        return user
 
     def _user_in_pod(self) -> int | None:
         """Return the user of a pod's shell if it owns a part of the data. A sidecar or a debug pod can have another."""
@@ -219,68 +242,87 @@ class NodeReader:
         if isinstance(self._accounts, ResolverDirectory):
             folders.append(self._accounts.directory)
         trees = filter(None, [self.files.tree(folder) for folder in folders])
-        return user if any(entry.user == user for tree in trees for entry in tree.entries.values()) else None
+        for tree in trees:
+            if any(entry.user == user for entry in tree.entries.values()):
+                return user
+        return None
 
     def found(self, over: Missing | None = None) -> NodeFiles:
-        """Return the evidence read so far. ``over`` is the reason why the rest is missing."""
-        over = over or self._over.get(None) or (self._late() if self._read_data else NOT_ASKED)
-        accounts = self._accounts
-        store = self._store
-        seconds = self._deadline.total
+        """Return the evidence read so far. ``over`` is the reason why the rest is missing.
+
+        Without ``over``, the reason is the failure that was recorded, or else a timeout.
+        """
+        default_reason = self._timeout_reason() if self._read_data else NOT_ASKED
+        why_missing = over or self._failures.get(None) or default_reason
         return NodeFiles(
             given_name=self.node.name,
             directory=self.node.place,
-            symphony_config=self._symphony or over,
-            nats_config=self._nats or over,
-            account_files=accounts.found(self._over.get(accounts, over), seconds)
-            if isinstance(accounts, ResolverDirectory)
-            else accounts or over,
-            stream_directories=store.found(self._over.get(store, over), seconds)
-            if isinstance(store, StoreDirectory)
-            else store or over,
-            store=self._found_store(over),
+            symphony_config=self._symphony_evidence or why_missing,
+            nats_config=self._nats_evidence or why_missing,
+            account_files=self._found_accounts(why_missing),
+            stream_directories=self._found_streams(why_missing),
+            store=self._found_store(why_missing),
             certificates=self._certificates,
-            instance=self._found_instance(over),
-            host=self._host(),
+            instance=self._found_instance(why_missing),
+            host=self._host_name(),
             log_base=self._log_base,
             is_presumed=self.node.is_presumed,
         )
 
-    def _found_instance(self, over: Missing) -> Evidence[Instance]:
+    def _found_accounts(self, why_missing: Missing) -> Evidence[tuple[AccountFile, ...]]:
+        accounts = self._accounts
+        if not isinstance(accounts, ResolverDirectory):
+            return accounts or why_missing
+        return accounts.found(self._failures.get(accounts, why_missing), self._deadline.total)
+
+    def _found_streams(self, why_missing: Missing) -> Evidence[tuple[StreamDirectory, ...]]:
+        store = self._store
+        if not isinstance(store, StoreDirectory):
+            return store or why_missing
+        return store.found(self._failures.get(store, why_missing), self._deadline.total)
+
+    def _found_instance(self, why_missing: Missing) -> Evidence[Instance]:
         if isinstance(self._instance, Seen) and self._unread_trees is None:
             return replace(self._instance, value=replace(self._instance.value, denied=self._denied))
-        return self._instance or over
+        return self._instance or why_missing
 
-    def _host(self) -> str:
+    def _host_name(self) -> str:
+        """Return the node's SSH host, or this machine's name if the node is installed here; else an empty string."""
         if isinstance(self.node.host, SshHost):
             return self.node.host.host
         is_installed = isinstance(self._instance, Seen) or str(self.directory) in USUAL_DIRECTORIES
         return os.uname().nodename if is_installed and self.node.host is None and self.container is None else ""
 
-    def _late(self) -> Missing:
+    def _timeout_reason(self) -> Missing:
         why = "the file system does not respond, or the files are very large"
         return Missing.of(Reason.READ_TIMED_OUT, self.node.place, why)
 
     async def _settle(self, work: PartialRead | Callable[[], None], deadline: Deadline) -> bool:
-        """Run one read, and return whether it finished. Record the reason if it did not."""
+        """Run one read, and return whether it finished. Record the reason in ``_failures`` if it did not."""
         part = work if isinstance(work, PartialRead) else None
         try:
-            await (settle(work, deadline) if isinstance(work, PartialRead) else self.files.settle(work, deadline))
+            if isinstance(work, PartialRead):
+                await settle(work, deadline)
+            else:
+                await self.files.settle(work, deadline)
         except UnreachedError as error:
-            self._over[part] = error.missing
+            self._failures[part] = error.missing
         except TimeoutError:
-            self._over[part] = self._late()
+            self._failures[part] = self._timeout_reason()
         else:
             return True
         # a Missing so far may only mean that a remote file was not fetched yet, so discard it
-        self._nats = self._nats if isinstance(self._nats, Seen) else None
-        self._symphony = self._symphony if isinstance(self._symphony, Seen) else None
+        if not isinstance(self._nats_evidence, Seen):
+            self._nats_evidence = None
+        if not isinstance(self._symphony_evidence, Seen):
+            self._symphony_evidence = None
         return False
 
     def _read_nats_config(self) -> None:
+        """Find the node's unit or process, read nats.config, and locate the log, the accounts and the store."""
         instance = self.find_instance()
         self._instance = _NO_INSTANCE if instance is None else Seen(instance, self.node.place)
-        self._paths = paths = NodePaths(
+        paths = NodePaths(
             self.node.directory,
             self.files,
             instance,
@@ -289,28 +331,41 @@ class NodeReader:
             nats_config=self.node.nats_config,
             is_remote=self.node.host is not None,
         )
-        self._nats = found = self._twice(self.node.nats_config, self._nats_config)
-        config = found.value if isinstance(found, Seen) else None
+        self._paths = paths
+        evidence = self._read_stable(self.node.nats_config, self._parse_nats_config)
+        self._nats_evidence = evidence
+        config = evidence.value if isinstance(evidence, Seen) else None
         self._log_base = str(paths.base_of(config.log_file.value)) if config and config.log_file else ""
-        resolver = config.resolver.directory if config and config.resolver else None
-        configured = config.jetstream.store_dir if config and config.jetstream else None
+        accounts = self._locate_accounts(config, paths)
+        store = self._locate_store(config, paths)
+        self._accounts = accounts
+        self._store = store
+
+    def _locate_accounts(self, config: NatsConfig | None, paths: NodePaths) -> ResolverDirectory | Missing:
+        """Return a reader of the resolver's directory, or the reason why its path is unknown."""
+        setting = config.resolver.directory if config and config.resolver else None
+        configured_path = setting.value if setting else None
+        directory = _why_unresolved(config, "resolver.dir") or paths.accounts(configured_path)
+        if isinstance(directory, Missing):
+            return directory
+        return ResolverDirectory(directory, self.read_token, self.files)
+
+    def _locate_store(self, config: NatsConfig | None, paths: NodePaths) -> StoreDirectory | Missing:
+        """Return a reader of the store, or the reason why its path is unknown."""
+        setting = config.jetstream.store_dir if config and config.jetstream else None
+        configured_path = setting.value if setting else None
         # a server without JetStream has no store, also where others left theirs in the temporary directory
-        has_store = config is not None and config.jetstream is not None and config.jetstream.enabled
-        accounts = _unresolved(config, "resolver.dir") or paths.accounts(resolver.value if resolver else None)
-        storage = _unresolved(config, "jetstream.store_dir", "store_dir") or paths.storage(
-            configured.value if configured else None, self.find_environment if has_store else None
-        )
-        self._accounts = (
-            accounts if isinstance(accounts, Missing) else ResolverDirectory(accounts, self.read_token, self.files)
-        )
-        self._store = (
-            storage
-            if isinstance(storage, Missing)
-            else StoreDirectory(storage / "jetstream", self.read_config, self.files)
-        )
+        has_jetstream = config is not None and config.jetstream is not None and config.jetstream.enabled
+        environment = self.find_environment if has_jetstream else None
+        why_unknown = _why_unresolved(config, "jetstream.store_dir", "store_dir")
+        store_dir = why_unknown or paths.storage(configured_path, environment)
+        if isinstance(store_dir, Missing):
+            return store_dir
+        return StoreDirectory(store_dir / "jetstream", self.read_config, self.files)
 
     def _read_symphony_config(self) -> None:
-        self._symphony = self._twice(self.node.symphony_config, self._symphony_config)
+        """Read symphony.config, and its permissions unless the node is in a container."""
+        self._symphony_evidence = self._read_stable(self.node.symphony_config, self._parse_symphony_config)
         if isinstance(self.node.host, SshHost) or (self.node.host is None and not is_in_container_of_server()):
             # only a file that others may read costs more requests to its host
             self._may_be_public = may_be_public(self.node.symphony_config, self.files)
@@ -318,140 +373,155 @@ class NodeReader:
                 self._read_access()
 
     def _read_access(self) -> None:
-        if isinstance(self._symphony, Seen):
+        if isinstance(self._symphony_evidence, Seen):
             store = self._store.path if isinstance(self._store, StoreDirectory) else None
             access = read_access(self.node.symphony_config, store, self.files)
-            self._symphony = replace(self._symphony, value=replace(self._symphony.value, access=access))
+            self._symphony_evidence = replace(
+                self._symphony_evidence, value=replace(self._symphony_evidence.value, access=access)
+            )
 
     def _is_newer_than_instance(self) -> bool:
-        written = self._symphony.value.written_at if isinstance(self._symphony, Seen) else None
+        """Tell whether symphony.config was written after the node's process started."""
+        written = self._symphony_evidence.value.written_at if isinstance(self._symphony_evidence, Seen) else None
         started = self._instance.value.started_at if isinstance(self._instance, Seen) else None
         return written is not None and started is not None and written > started
 
-    def _find_kept_copy(self) -> None:
+    def _find_config_backup(self) -> None:
         """Note whether `fix` has replaced symphony.config, and kept the former file."""
         path = self.node.symphony_config
         names = self.files.list_directory(path.parent, _MAX_ENTRIES)
-        if isinstance(self._symphony, Seen) and isinstance(names, Seen):
+        if isinstance(self._symphony_evidence, Seen) and isinstance(names, Seen):
             was_repaired = any(name.startswith(f"{path.name}.before-") for name in names.value)
-            self._symphony = replace(self._symphony, value=replace(self._symphony.value, was_repaired=was_repaired))
+            self._symphony_evidence = replace(
+                self._symphony_evidence, value=replace(self._symphony_evidence.value, was_repaired=was_repaired)
+            )
 
     def _storage_location(self) -> str:
         """Return the data directory that symphony.config names; nothing if it names none."""
-        found = self.files.read_file(self.node.symphony_config, CONFIG_LIMIT)
-        return symphony_config.storage_location(found.value) if isinstance(found, Seen) else ""
+        content = self.files.read_file(self.node.symphony_config, CONFIG_LIMIT)
+        return symphony_config.storage_location(content.value) if isinstance(content, Seen) else ""
 
     def _read_certificates(self) -> None:
-        if isinstance(self._nats, Seen):
-            named = self._nats.value.certificate_files
-            base = self._paths.base_of(named[0].path) if named else self.directory
-            self._certificates = read_certificates(named, base, self.files)
-            trust = read_route_trust(named, base, self.files)
-            client = locate_client_tls(named, base, self.files)
-            self._nats = replace(self._nats, value=replace(self._nats.value, route_trust=trust, client_tls=client))
+        """Read the certificates that nats.config names, the CAs that its routes trust, and the client's TLS paths."""
+        if isinstance(self._nats_evidence, Seen):
+            certificate_files = self._nats_evidence.value.certificate_files
+            base = self._paths.base_of(certificate_files[0].path) if certificate_files else self.directory
+            self._certificates = read_certificates(certificate_files, base, self.files)
+            trust = read_route_trust(certificate_files, base, self.files)
+            client = locate_client_tls(certificate_files, base, self.files)
+            self._nats_evidence = replace(
+                self._nats_evidence, value=replace(self._nats_evidence.value, route_trust=trust, client_tls=client)
+            )
 
-    def _twice(self, path: Path, parse: Callable[[Path, bytes], Evidence[T]]) -> Evidence[T]:
-        """Read and parse a configuration. Retry once if the file changed meanwhile.
+    def _read_stable(self, path: Path, parse: Callable[[Path, bytes], Evidence[T]]) -> Evidence[T]:
+        """Read and parse a configuration, and accept the result only if a second read returns the same content.
 
-        A file is briefly empty or short while it is being written.
+        A file is briefly empty or short while it is being written. If it changes in two attempts, it is reported as
+        changing.
         """
         for _ in range(2):
-            data = self.files.read_file(path, CONFIG_LIMIT)
+            content = self.files.read_file(path, CONFIG_LIMIT)
             try:
-                found = parse(path, data.value) if isinstance(data, Seen) else data
+                result = parse(path, content.value) if isinstance(content, Seen) else content
             except FormatError as error:
-                found = Missing.of(Reason.INVALID, str(path), str(error))
-            if isinstance(found, Missing) and (found.is_absence or found.state is State.UNREADABLE):
+                result = Missing.of(Reason.INVALID, str(path), str(error))
+            may_be_half_written = isinstance(result, Missing) and (
+                result.is_absence or result.state is State.UNREADABLE
+            )
+            if may_be_half_written:
                 time.sleep(AGAIN)
-            if self.files.read_file(path, CONFIG_LIMIT) == data:
-                return found
+            if self.files.read_file(path, CONFIG_LIMIT) == content:
+                return result
         return Missing.of(Reason.CHANGING, str(path))
 
     def _read_unused_stores(self) -> None:
-        used = self._store.path if isinstance(self._store, StoreDirectory) else None
+        """Search the node's directory, and the working directory of its unit, for stores that nats.config omits."""
+        used_store = self._store.path if isinstance(self._store, StoreDirectory) else None
         working = self._instance.value.working_directory if isinstance(self._instance, Seen) else ""
-        is_apart = working not in {"", "/"} and self.files.resolve(Path(working)) != self._paths.root
+        works_elsewhere = working not in {"", "/"} and self.files.resolve(Path(working)) != self._paths.root
         # a server that was started by hand works in any directory, such as the one that holds other nodes
-        is_own = is_apart and isinstance(self._instance, Seen) and self._instance.value.unit
-        folders = (self.directory, *((Path(working),) if is_own else ()))
-        self._unused = tuple(each for folder in folders for each in unused_stores(folder, used, self.files))
+        has_unit = isinstance(self._instance, Seen) and bool(self._instance.value.unit)
+        folders = [self.directory]
+        if works_elsewhere and has_unit:
+            folders.append(Path(working))
+        stores: list[UnusedStore] = []
+        for folder in folders:
+            stores += unused_stores(folder, used_store, self.files)
+        self._unused = tuple(stores)
 
-    def _found_store(self, over: Missing) -> Evidence[Store]:
+    def _found_store(self, why_missing: Missing) -> Evidence[Store]:
+        """Return the store with what the other reads have found: deleted accounts, its layout, and unused stores."""
         if not isinstance(self._store, StoreDirectory):
-            return self._store or over
-        found = self._store.store(self._over.get(self._store, over))
-        deleted = self._accounts.deleted if isinstance(self._accounts, ResolverDirectory) else ()
-        if isinstance(found, Seen):
-            store = replace(
-                found.value, deleted_accounts=deleted, layout=self._layout, is_resolver_fixed=self._is_resolver_fixed
-            )
-            # without the owners and the layout, the checks of the store would pass unseen
-            found = replace(found, value=store, lacking=found.lacking or self._unread_trees)
-        if not self._unused:
-            return found
-        if isinstance(found, Missing):
-            # the configured store does not exist yet, and the streams are in an unused one
-            path = str(self._store.path)
-            return Seen(Store(path, (), None, unused=self._unused, is_absent=True), path) if found.is_absence else found
-        return replace(found, value=replace(found.value, unused=self._unused))
+            return self._store or why_missing
+        evidence = self._store.store(self._failures.get(self._store, why_missing))
+        if isinstance(evidence, Missing):
+            if self._unused and evidence.is_absence:
+                # the configured store does not exist yet, and the streams are in an unused one
+                path = str(self._store.path)
+                return Seen(Store(path, (), None, unused=self._unused, is_absent=True), path)
+            return evidence
+        deleted_accounts = self._accounts.deleted if isinstance(self._accounts, ResolverDirectory) else ()
+        store = replace(
+            evidence.value,
+            deleted_accounts=deleted_accounts,
+            layout=self._layout,
+            is_resolver_fixed=self._is_resolver_link_or_mount,
+            unused=self._unused,
+        )
+        # without the owners and the layout, the checks of the store would pass unseen
+        return replace(evidence, value=store, lacking=evidence.lacking or self._unread_trees)
 
-    def _symphony_config(self, path: Path, content: bytes) -> Evidence[SymphonyConfig]:
+    def _parse_symphony_config(self, path: Path, content: bytes) -> Evidence[SymphonyConfig]:
+        """Convert the content of symphony.config to the model. Raises ``FormatError`` if it is invalid."""
         parsed = symphony_config.parse(content, str(path), self.fingerprint)
-        references = (*parsed.operators, *parsed.accounts)
-        port = next(
-            (
-                each.value
-                for each in parsed.settings
-                if each.path == ("network", "uiport") and isinstance(each.value, int)
-            ),
-            None,
+        port_values = (setting.value for setting in parsed.settings if setting.path == ("network", "uiport"))
+        ui_port = next((value for value in port_values if isinstance(value, int)), None)
+        settings = tuple(
+            Setting(setting.path, setting.display, str(setting.position), setting.secret) for setting in parsed.settings
         )
-        return Seen(
-            SymphonyConfig(
-                path=str(path),
-                settings=tuple(
-                    Setting(each.path, each.display, str(each.position), each.secret) for each in parsed.settings
-                ),
-                tokens=tuple(Located(token_of(each.value), each.where) for each in references),
-                seeds=parsed.seeds,
-                ui_port=port,
-                written_at=self.files.written_at(path),
-                host_names=tuple(
-                    Located(name, each.where)
-                    for each in parsed.accounts
-                    for name in symphony_info.host_names(each.value.text)
-                ),
-            ),
-            str(path),
+        tokens = tuple(Located(token_of(jwt.value), jwt.where) for jwt in (*parsed.operators, *parsed.accounts))
+        host_names: list[Located[str]] = []
+        for account in parsed.accounts:
+            host_names += (Located(name, account.where) for name in symphony_info.host_names(account.value.text))
+        config = SymphonyConfig(
+            path=str(path),
+            settings=settings,
+            tokens=tokens,
+            seeds=parsed.seeds,
+            ui_port=ui_port,
+            written_at=self.files.written_at(path),
+            host_names=tuple(host_names),
         )
+        return Seen(config, str(path))
 
-    def _nats_config(self, path: Path, content: bytes) -> Evidence[NatsConfig]:
+    def _parse_nats_config(self, path: Path, content: bytes) -> Evidence[NatsConfig]:
+        """Convert the content of nats.config to the model, with the problems that keep a server from starting.
+
+        The file is first parsed without variables, for its digest. Only if it has unknown values, the server's
+        environment is searched for and the file is parsed again. Raises ``FormatError`` if the syntax is invalid.
+        """
         from symphony_doctor.formats.nats import config as nats_config  # noqa: PLC0415 - the grammar is built where there is a file
         from symphony_doctor.formats.nats.config.tree import unset_variables  # noqa: PLC0415
         from symphony_doctor.formats.nats.settings import nats_settings  # noqa: PLC0415
         from symphony_doctor.sources.node.startup import read_tls_files  # noqa: PLC0415
 
-        read = partial(nats_config.parse, content, str(path), read_include=self._include, keep_unknown=True)
-        tree = read(environment={})
+        parse = partial(nats_config.parse, content, str(path), read_include=self._read_include, keep_unknown=True)
+        tree = parse(environment={})
         digest = nats_config.digest(tree)
         variable_keys = {key for key, _ in unset_variables(tree)}
         if nats_config.has_unknown(tree):
-            tree = read(environment=self.find_environment())
-        problems = [each for each in nats_config.problems(tree) if not each.warning]
-        problems += self._start_problems(tree)
+            tree = parse(environment=self.find_environment())
+
+        errors = [problem for problem in nats_config.problems(tree) if not problem.warning]
+        errors += self._start_problems(tree)
         if not tree.entries and tree.unread is None:
             return Missing.of(Reason.INVALID, str(path), f"{path} contains no settings of nats-server")
-        config = nats_settings(
-            tree,
-            str(path),
-            self.read_token,
-            self._operator_file,
-            self._show,
-            (
-                *(ConfigProblem(str(each.position), each.refusal) for each in nats_config.refusals(tree)),
-                *(ConfigProblem(str(each.position), each.message, each.since, each.key) for each in problems),
-            ),
+        problems = (
+            *(ConfigProblem(str(refused.position), refused.refusal) for refused in nats_config.refusals(tree)),
+            *(ConfigProblem(str(error.position), error.message, error.since, error.key) for error in errors),
         )
+
+        config = nats_settings(tree, str(path), self.read_token, self._operator_file, self._display_value, problems)
         if config.has_client_tls:
             config = replace(config, tls_files=read_tls_files(tree, self._locator(tree), self.files, self._user))
         # an unknown key can be a secret, and is masked only in the settings
@@ -477,7 +547,12 @@ class NodeReader:
         return self._instance.value.user if isinstance(self._instance, Seen) else None
 
     def _locator(self, tree: Map) -> Callable[[str], Path | None]:
-        """Return the function that finds the files which a nats.config names."""
+        """Return a function that translates a path in nats.config to the path at which the doctor can read the file.
+
+        The paths of a container are translated to those on its host. An absolute path in a directory that was copied
+        from another machine is searched inside that directory. The function returns ``None`` if the file cannot be
+        located.
+        """
         from symphony_doctor.sources.node.startup import is_of_another_machine  # noqa: PLC0415
 
         may_be_copy = self.node.host is None and self.container is None and not isinstance(self._instance, Seen)
@@ -487,36 +562,37 @@ class NodeReader:
             path = Path(written)
             base = self._paths.base_of(written)
             if self.container is not None and base == self.directory:
-                outside = self.container.outside(written, self.directory)
-                return outside if isinstance(outside, Path) else None
+                path_on_host = self.container.outside(written, self.directory)
+                return path_on_host if isinstance(path_on_host, Path) else None
             if not path.is_absolute() or self.files.exists(path):
                 return base / path
             return self._paths.inside(path) if is_copy else path
 
         return locate
 
-    def _include(self, path: str) -> bytes:
-        found = self.files.read_file(path, CONFIG_LIMIT)
-        if isinstance(found, Missing):
+    def _read_include(self, path: str) -> bytes:
+        """Read a file that nats.config includes. Raises ``FileNotFoundError`` if it is lost, else ``OSError``."""
+        content = self.files.read_file(path, CONFIG_LIMIT)
+        if isinstance(content, Missing):
             # if this directory is a copy, a file outside it may simply not have been copied
-            is_lost = found.is_absence and PurePath(path).is_relative_to(self.directory)
-            raise FileNotFoundError(found.why) if is_lost else OSError(found.why)
-        return found.value
+            is_lost = content.is_absence and PurePath(path).is_relative_to(self.directory)
+            raise FileNotFoundError(content.why) if is_lost else OSError(content.why)
+        return content.value
 
     def _operator_file(self, written: str) -> Token | Flaw:
-        found = self._operator_text(written)
-        if found is None:
+        text = self._operator_text(written)
+        if text is None:
             return Flaw("unreadable", f"cannot find the operator file {written}")
-        return self.read_token(found)
+        return self.read_token(text)
 
     def _operator_text(self, written: str) -> bytes | None:
         for path in (self._paths.base_of(written) / written, self.directory / PurePath(written).name):
-            found = self.files.read_file(path, SMALL_LIMIT)
-            if isinstance(found, Seen):
-                return found.value
+            content = self.files.read_file(path, SMALL_LIMIT)
+            if isinstance(content, Seen):
+                return content.value
         return None
 
-    def _show(self, path: tuple[str, ...], text: str, rule: Rule) -> tuple[str, bool]:
+    def _display_value(self, path: tuple[str, ...], text: str, rule: Rule) -> tuple[str, bool]:
         """Return a value of nats.config for display, and whether it is secret.
 
         Harmless values stay, paths in the node become relative, and a JWT becomes its subject and digest. Any other
@@ -524,15 +600,16 @@ class NodeReader:
         """
         if text.startswith("eyJ") and secret_values.is_public(text):
             token = self.read_token(text)
-            return (
-                f"JWT of {token.subject} ({token.digest[:12]})" if isinstance(token, Token) else "a damaged JWT"
-            ), False
-        inside = self._relative(text)
-        if inside != text and rule is Shape.PATH:
-            return inside, False  # a long path looks like a key, and this one exists
-        return harmless.shown(rule, inside, self.fingerprint, names=path)
+            if isinstance(token, Token):
+                return f"JWT of {token.subject} ({token.digest[:12]})", False
+            return "a damaged JWT", False
+        relative_text = self._relative_to_node(text)
+        if relative_text != text and rule is Shape.PATH:
+            return relative_text, False  # a long path looks like a key, and this one exists
+        return harmless.shown(rule, relative_text, self.fingerprint, names=path)
 
-    def _relative(self, text: str) -> str:
+    def _relative_to_node(self, text: str) -> str:
+        """Return a path inside the node's directory as a relative path, and any other text unchanged."""
         for base in {str(self.directory), str(self._paths.root)}:
             if text.startswith(base + os.sep):
                 return text[len(base) + 1 :]
@@ -541,8 +618,10 @@ class NodeReader:
         return text if inside is None else str(inside.relative_to(self.directory))
 
 
-def _unresolved(config: NatsConfig | None, *keys: str) -> Missing | None:
+def _why_unresolved(config: NatsConfig | None, *keys: str) -> Missing | None:
     """Return why a directory is unknown if an unresolved variable sets it. Unread includes rarely set one."""
-    path = [tuple(key.split(".")) for key in keys]
-    is_variable = config is not None and any(not each.is_block and each.path in path for each in config.unknown)
-    return config.lacking(*keys) if config is not None and is_variable else None
+    if config is None:
+        return None
+    key_paths = [tuple(key.split(".")) for key in keys]
+    is_variable = any(not unknown.is_block and unknown.path in key_paths for unknown in config.unknown)
+    return config.lacking(*keys) if is_variable else None

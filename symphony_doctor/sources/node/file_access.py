@@ -20,21 +20,28 @@ def may_be_public(path: Path, files: FileSystem) -> bool:
 
 
 def read_access(path: Path, store: Path | None, files: FileSystem) -> FileAccess | None:
-    """Return the permissions of a file; ``None`` if they are unknown, or are those inside a container."""
-    real = files.resolve(path) if may_be_public(path, files) else path
-    entry = files.entry(real)
+    """Return the permissions of a file; ``None`` if they are unknown, or are those inside a container.
+
+    A file is public if all users may read it and may enter every directory above it. The result for a public file
+    includes the owner of ``store``.
+    """
+    real_path = files.resolve(path) if may_be_public(path, files) else path
+    entry = files.entry(real_path)
     if entry is None or not stat.S_ISREG(entry.mode):
         return None
     mode = stat.S_IMODE(entry.mode)
     if not mode & stat.S_IROTH:
-        return FileAccess(str(real), mode, entry.user, is_public=False)
-    above = [files.entry(each) for each in real.parents]
-    data = files.entry(files.resolve(store)) if store is not None else None
+        return FileAccess(str(real_path), mode, entry.user, is_public=False)
+
+    parents = [files.entry(directory) for directory in real_path.parents]
+    store_entry = files.entry(files.resolve(store)) if store is not None else None
     # Kubernetes mounts a Secret through a directory such as ..2026_01_31, and other users are outside the pod
-    if None in above or any(each.startswith("..") for each in real.parts):
+    is_kubernetes_secret = any(part.startswith("..") for part in real_path.parts)
+    if None in parents or is_kubernetes_secret:
         return None
-    is_public = all(each is not None and each.mode & stat.S_IXOTH for each in above)
-    return FileAccess(str(real), mode, entry.user, is_public, data.user if data and is_public else None)
+    is_public = all(parent is not None and parent.mode & stat.S_IXOTH for parent in parents)
+    store_owner = store_entry.user if store_entry and is_public else None
+    return FileAccess(str(real_path), mode, entry.user, is_public, store_owner)
 
 
 def is_in_container_of_server(processes: Path = Path("/proc")) -> bool:

@@ -28,17 +28,22 @@ _MAX_TIMES: Final = 5
 
 
 def denied_in_store(store: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:
-    """Yield what ``user`` cannot use of ``store``, the directory ``jetstream``, and of the store_dir around it."""
-    denied = _denied_paths(tree, user, is_store=True)
+    """Yield what ``user`` cannot use of ``store``, the directory ``jetstream``, and of the store_dir around it.
+
+    ``tree`` is the listing of ``store``. A store_dir that other programs use too is never reported.
+    """
+    denied_paths = _denied_paths(tree, user, is_store=True)
     store_dir = files.resolve(store.parent)
     entry = files.entry(store_dir)
     if entry is not None and entry.user != user:
-        is_closed = not entry.mode & (stat.S_IXGRP | stat.S_IXOTH)
-        must_create = not files.exists(store) and _is_denied(entry, user)
-        if (is_closed or must_create or "" in denied) and _holds_only_store(store_dir, files):
+        cannot_enter = not entry.mode & (stat.S_IXGRP | stat.S_IXOTH)
+        cannot_create_store = not files.exists(store) and _is_denied(entry, user)
+        is_store_denied = "" in denied_paths
+        is_affected = cannot_enter or cannot_create_store or is_store_denied
+        if is_affected and _contains_only_store(store_dir, files):
             yield DeniedData(str(store_dir), str(store_dir), entry.user, files.changed_at(store_dir), is_tree=False)
-    if tree is not None and denied:
-        yield _summary(store, tree, denied, files)
+    if tree is not None and denied_paths:
+        yield _summarize_denied(store, tree, denied_paths, files)
 
 
 def denied_in_resolver(directory: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:
@@ -49,7 +54,7 @@ def denied_in_resolver(directory: Path, tree: Tree | None, user: int, files: Fil
     names = [path for path in tree.entries if path]
     has_only_jwts = bool(names) and all(is_account_key(name.partition(".")[0]) or ".jwt" in name for name in names)
     if has_only_jwts or files.resolve(directory).name == "accounts":
-        yield _summary(directory, tree, denied, files)
+        yield _summarize_denied(directory, tree, denied, files)
 
 
 def _denied_paths(tree: Tree | None, user: int, *, is_store: bool) -> list[str]:
@@ -73,7 +78,7 @@ def cannot_read(user: int | None, owner: int, mode: int) -> bool:
     return not mode & (stat.S_IRUSR if owner == user else stat.S_IRGRP | stat.S_IROTH)
 
 
-def _holds_only_store(store_dir: Path, files: FileSystem) -> bool:
+def _contains_only_store(store_dir: Path, files: FileSystem) -> bool:
     """Tell whether a store_dir is not shared with other programs, as /var/lib is."""
     listing = files.list_directory(store_dir, MAX_ENTRIES)
     names = [name for name in items_of(listing) if name != "lost+found"]
@@ -82,8 +87,10 @@ def _holds_only_store(store_dir: Path, files: FileSystem) -> bool:
     return are_all_own and (bool(names) or store_dir.name == "storage")
 
 
-def _summary(directory: Path, tree: Tree, denied: list[str], files: FileSystem) -> DeniedData:
-    real = files.resolve(directory)
-    times = [files.changed_at(real / path) for path in denied[:_MAX_TIMES]]
-    known_times = [time for time in times if time is not None]
-    return DeniedData(str(real), str(real / denied[0]), tree.entries[denied[0]].user, min(known_times, default=None))
+def _summarize_denied(directory: Path, tree: Tree, denied_paths: list[str], files: FileSystem) -> DeniedData:
+    """Describe the denied paths of a directory by the uppermost one, its owner, and the earliest change."""
+    real_directory = files.resolve(directory)
+    change_times = [files.changed_at(real_directory / path) for path in denied_paths[:_MAX_TIMES]]
+    earliest_change = min((time for time in change_times if time is not None), default=None)
+    example = denied_paths[0]
+    return DeniedData(str(real_directory), str(real_directory / example), tree.entries[example].user, earliest_change)

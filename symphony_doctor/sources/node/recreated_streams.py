@@ -27,19 +27,26 @@ _MAX_STREAMS: Final = 1000
 
 
 def single_replicas(node: NodeFiles, assignments: Iterable[Assignment]) -> list[Assignment]:
-    """Return the streams on a node's disk that have one replica, and that no other stream fills.
+    """Return the streams on a node's disk that have one replica, and have neither a mirror nor sources.
 
-    Those that `join` has adopted are omitted: they are older than the meta group without any loss.
+    Only the assignment of a stream with one replica has a time of creation. Streams that `join` has adopted are
+    omitted: they are older than the meta group without any loss.
     """
-    single = {(each.account, each.stream): each for each in assignments if each.created_at and not is_adopted(each)}
-    return [
-        single[directory.account, directory.name]
-        for directory in (items_of(node.stream_directories) if single else ())
-        if (directory.account, directory.name) in single
-        and (config := directory.config) is not None
-        and config.mirror is None
-        and not config.sources
-    ]
+    candidates = {
+        (assignment.account, assignment.stream): assignment
+        for assignment in assignments
+        if assignment.created_at and not is_adopted(assignment)
+    }
+    if not candidates:
+        return []
+    streams = []
+    for directory in items_of(node.stream_directories):
+        assignment = candidates.get((directory.account, directory.name))
+        config = directory.config
+        has_own_messages = config is not None and config.mirror is None and not config.sources
+        if assignment is not None and has_own_messages:
+            streams.append(assignment)
+    return streams
 
 
 def beginning_of(store: Store, files: FileSystem) -> float:
@@ -49,32 +56,44 @@ def beginning_of(store: Store, files: FileSystem) -> float:
 
 
 def with_recreated(assignments: Iterable[Assignment], node: NodeFiles, files: FileSystem) -> Store:
-    """Add when a store began, and its streams that are older than that, but have no file or message that is."""
+    """Return the node's store with the time at which it began, and the streams that the server created again.
+
+    Such a stream is older than the store according to its assignment, but has no file or message of that age.
+    """
     store = node.store.get()
     began_at = beginning_of(store, files)
-    # the meta leader's clock dates a stream
-    older = [each for each in single_replicas(node, assignments) if each.created_at < began_at - timing.CLOCK_TOLERANCE]
-    recreated = (_recreated(store, each, began_at, files) for each in older[:_MAX_STREAMS])
+    # the time of creation is from the meta leader's clock, and not from that of this node
+    created_before = began_at - timing.CLOCK_TOLERANCE
+    older_streams = [stream for stream in single_replicas(node, assignments) if stream.created_at < created_before]
+    recreated = (_first_message_if_recreated(store, stream, began_at, files) for stream in older_streams[:_MAX_STREAMS])
     return replace(store, began_at=began_at, recreated=tuple(filter(None, recreated)))
 
 
-def _recreated(store: Store, stream: Assignment, began_at: float, files: FileSystem) -> Position | None:
-    """Return the first message of a stream, or sequence 0, if its files and its sequences begin after ``began_at``.
+def _first_message_if_recreated(
+    store: Store, stream: Assignment, began_at: float, files: FileSystem
+) -> Position | None:
+    """Return the first message of a stream whose files and sequences all begin after ``began_at``, else ``None``.
 
-    A replica that was copied from another node has the times of its messages. A purge removes the first block.
+    An empty stream has sequence 0. A stream that was only copied from another node does not count, because its
+    messages keep their times. Neither does a purged stream, because a purge removes the first block.
     """
     folder = Path(store.path, stream.account, "streams", stream.stream)
-    paths = folder / "meta.inf", folder / "msgs" / "1.blk"
+    meta_path = folder / "meta.inf"
+    first_block_path = folder / "msgs" / "1.blk"
     blocks = block_names(items_of(files.list_directory(folder / "msgs", MAX_ENTRIES)))
-    files.read_file(paths[0], META_LIMIT)  # a remote host reports the time of a file with its content
-    block = files.read_file(paths[1], LARGEST_BLOCK)
+    files.read_file(meta_path, META_LIMIT)  # a remote host reports the time of a file with its content
+    first_block = files.read_file(first_block_path, LARGEST_BLOCK)
+    if isinstance(first_block, Missing):
+        return None
     # file times are whole seconds
-    if isinstance(block, Missing) or any((files.written_at(path) or 0.0) < began_at - 1 for path in paths):
+    has_older_file = any((files.written_at(path) or 0.0) < began_at - 1 for path in (meta_path, first_block_path))
+    if has_older_file:
         return None
-    if not block.value:
+    if not first_block.value:
         return Position(stream.account, stream.stream, 0, 0.0) if len(blocks) == 1 else None
-    first = next(raft_state.records(block.value), None)
-    # a copy has an empty record with a new time in place of a deleted message
-    if first is None or first.sequence != 1 or first.at < began_at or not first.content:
-        return None
+    first = next(raft_state.records(first_block.value), None)
+    if first is None or first.sequence != 1 or first.at < began_at:
+        return None  # the stream has, or had, messages from before the store began
+    if not first.content:
+        return None  # a copied replica has an empty record with a new time in place of a deleted message
     return Position(stream.account, stream.stream, first.sequence, first.at)

@@ -28,17 +28,16 @@ _MAX_BLOCKS: Final = 2
 
 def interest_replicas(node: NodeFiles) -> list[StreamDirectory]:
     """Return the directories of a node's replicated streams with interest retention."""
-    return [
-        directory
-        for directory in items_of(node.stream_directories)
-        if (config := directory.config) is not None
-        and config.num_replicas > 1
-        and retention.setting(config, "retention") == "interest"
-    ]
+    return [directory for directory in items_of(node.stream_directories) if _is_replicated_interest(directory)]
+
+
+def _is_replicated_interest(directory: StreamDirectory) -> bool:
+    config = directory.config
+    return config is not None and config.num_replicas > 1 and retention.setting(config, "retention") == "interest"
 
 
 def with_beginning(node: NodeFiles, files: FileSystem) -> Store:
-    """Add when a store began."""
+    """Return the node's store with the time at which its server first joined the meta group."""
     store = node.store.get()
     return replace(store, began_at=beginning_of(store, files))
 
@@ -51,11 +50,11 @@ def older_stores(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
 
 
 def with_oldest_messages(node: NodeFiles, files: FileSystem) -> Store:
-    """Add the oldest message that a sample of the interest streams has got since a store began."""
+    """Return the node's store with the oldest message since it began, for a sample of the interest streams."""
     store = node.store.get()
     oldest = []
     for directory in interest_replicas(node)[:SAMPLE]:
-        records = _records(Path(directory.path(store.path), "msgs"), files)
+        records = _first_records(Path(directory.path(store.path), "msgs"), files)
         # an earlier message came with a restore or a join, and not through this cluster's Raft log
         record = next((record for record in records if record.at > store.began_at), None)
         if record is not None:
@@ -63,7 +62,7 @@ def with_oldest_messages(node: NodeFiles, files: FileSystem) -> Store:
     return replace(store, oldest_interest_messages=tuple(oldest))
 
 
-def _records(folder: Path, files: FileSystem) -> Iterator[raft_state.Record]:
+def _first_records(folder: Path, files: FileSystem) -> Iterator[raft_state.Record]:
     """Yield the messages in the first blocks of a stream. A compressed block has none that can be read."""
     for name in block_names(items_of(files.list_directory(folder, MAX_ENTRIES)))[:_MAX_BLOCKS]:
         block = files.read_file(folder / name, LARGEST_BLOCK)

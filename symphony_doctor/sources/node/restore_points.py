@@ -23,7 +23,7 @@ def read_restore_points(store: Path, neighbours: Iterable[str], files: FileSyste
     for name in neighbours:
         if name.startswith(POINT_PREFIX) and not name.endswith(PARTIAL_SUFFIX):
             point = str(store.parent / name)
-            yield RestorePoint(point, _kept_streams(point, store, files))
+            yield RestorePoint(point, _streams_in_point(point, store, files))
 
 
 def read_second_copies(store: Path, neighbours: Iterable[str], files: FileSystem) -> Iterator[RestorePoint]:
@@ -31,11 +31,16 @@ def read_second_copies(store: Path, neighbours: Iterable[str], files: FileSystem
     for name in neighbours:
         if name.startswith(SECOND_COPIES):
             directory = str(store.parent / name)
-            yield RestorePoint(directory, _kept_streams(directory, store, files))
+            yield RestorePoint(directory, _streams_in_point(directory, store, files))
 
 
-def _kept_streams(point: str, store: Path, files: FileSystem) -> tuple[KeptStream, ...] | None:
-    """Return the streams of a restore point; ``None`` if a part of it cannot be listed."""
+def _streams_in_point(point: str, store: Path, files: FileSystem) -> tuple[KeptStream, ...] | None:
+    """Return the streams of a restore point; ``None`` if a part of it cannot be listed.
+
+    A stream counts as lost if its live directory in ``store`` lacks the marker file of the restore point, because
+    the server has then deleted that directory. A restore point that was compared with the store contains only lost
+    streams.
+    """
     accounts = files.list_directory(point, MAX_ENTRIES)
     if isinstance(accounts, Missing):
         return None
@@ -45,13 +50,13 @@ def _kept_streams(point: str, store: Path, files: FileSystem) -> tuple[KeptStrea
     for account, names in listings.items():
         if isinstance(names, Missing):
             if names.is_absence:
-                continue
+                continue  # the account has no streams
             return None
         for name in names.value:
             if name.startswith("."):
                 continue  # its removal was interrupted
-            witness = f"{store}/{account}/streams/{name}/{witness_of(point)}"
-            is_lost = point.endswith(COMPARED_SUFFIX) or _is_absent(witness, files)
+            marker_file = f"{store}/{account}/streams/{name}/{witness_of(point)}"
+            is_lost = point.endswith(COMPARED_SUFFIX) or _is_absent(marker_file, files)
             streams.append(KeptStream(account, name, is_lost))
     return tuple(streams)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -18,27 +18,40 @@ from symphony_doctor.model.tls_files import CERTIFICATE, FILE_SETTINGS, KEY, Con
 from symphony_doctor.sources.files.file_system import FileSystem
 from symphony_doctor.sources.node.ownership import cannot_read
 
-_LIMIT: Final = 1024 * 1024
+_MAX_FILE_BYTES: Final = 1024 * 1024
 """Size limit of a certificate, key or JWT file, in bytes."""
+
+_JWT_START: Final = "eyJ"
 
 Locate: TypeAlias = Callable[[str], Path | None]
 """Translates a path in the configuration to the path that the doctor reads; ``None`` if that is unknown."""
 
 
 def operators_of(config: Map, read_file: Callable[[str], bytes | None]) -> tuple[Jwt, ...] | None:
-    """Return the operator JWTs that a configuration names; ``None`` where one of them is unknown."""
-    value = config.get(*nats_config.OPERATOR)
-    found: list[Jwt] = []
-    for item in value.items if isinstance(value, Array) else () if value is None else (value,):
-        written = item.value if isinstance(item, Scalar) else None
+    """Return the operator JWTs of a configuration, each of which is written there or in a file that it names.
+
+    Return ``None`` if one of them cannot be read, or if there is none and an unread include may have one.
+    """
+    setting = config.get(*nats_config.OPERATOR)
+    values = _values_of(setting) if setting is not None else ()
+    operators: list[Jwt] = []
+    for value in values:
+        written = value.value if isinstance(value, Scalar) else None
         if not isinstance(written, str):
             return None
-        text = written if written.startswith("eyJ") else read_file(written)
+        text = written if written.startswith(_JWT_START) else read_file(written)
         try:
-            found.append(decode(text or ""))
+            operators.append(decode(text or ""))
         except JwtError:
             return None
-    return tuple(found) if config.unread is None or found else None
+    if not operators and config.unread is not None:
+        return None
+    return tuple(operators)
+
+
+def _values_of(setting: Value) -> Sequence[Value]:
+    """Return the items of an array, or else the single value."""
+    return setting.items if isinstance(setting, Array) else (setting,)
 
 
 def file_problems(config: Map, locate: Locate, files: FileSystem, user: int | None = None) -> Iterator[Problem]:
@@ -47,36 +60,51 @@ def file_problems(config: Map, locate: Locate, files: FileSystem, user: int | No
     ``user`` runs the server. The content of a file that the doctor may not read is not judged.
     """
     for block in nats_config.tls_blocks(config):
-        several = block.get("certs", "certificates")
-        for pair in (block, *(several.items if isinstance(several, Array) else ())):
+        certificates = block.get("certs", "certificates")
+        further_pairs = certificates.items if isinstance(certificates, Array) else ()
+        for pair in (block, *further_pairs):
             if isinstance(pair, Map):
                 yield from _tls_problems(pair, locate, files, user)
-    for name, value in (
-        ("log_file", config.get("log_file", "logfile")),
-        ("pid_file", config.get("pid_file", "pidfile")),
-    ):
-        path = _path(value, locate)
+    yield from _output_file_problems(config, locate, files)
+    yield from _operator_problems(config.get(*nats_config.OPERATOR), locate, files)
+    yield from _data_directory_problems(config, locate, files)
+
+
+def _output_file_problems(config: Map, locate: Locate, files: FileSystem) -> Iterator[Problem]:
+    """Yield a problem for the log file and the PID file if the directory in which it is created does not exist."""
+    settings = {"log_file": config.get("log_file", "logfile"), "pid_file": config.get("pid_file", "pidfile")}
+    for name, value in settings.items():
+        path = _locate_value(value, locate)
         if path is not None and value is not None and _is_absent(path.parent, files):
             yield Problem(value.position, f"{name}: the directory {path.parent} does not exist")
-    yield from _operators(config.get(*nats_config.OPERATOR), locate, files)
+
+
+def _data_directory_problems(config: Map, locate: Locate, files: FileSystem) -> Iterator[Problem]:
+    """Yield a problem for the store_dir and the resolver's directory if it exists and is not a directory."""
     jetstream = config.get("jetstream")
     resolver = config.get("resolver", "account_resolver", "accounts_resolver")
-    store = jetstream.get("store_dir", "storedir", "store") if isinstance(jetstream, Map) else None
-    directory = resolver.get("dir", fold_case=False) if isinstance(resolver, Map) else None
-    for name, value in (("store_dir", store or config.get("store_dir", "storedir")), ("resolver dir", directory)):
-        path = _path(value, locate)
+    store_dir = jetstream.get("store_dir", "storedir", "store") if isinstance(jetstream, Map) else None
+    resolver_dir = resolver.get("dir", fold_case=False) if isinstance(resolver, Map) else None
+    settings = {"store_dir": store_dir or config.get("store_dir", "storedir"), "resolver dir": resolver_dir}
+    for name, value in settings.items():
+        path = _locate_value(value, locate)
         if path is not None and value is not None and files.kind(path) in {"file", "other"}:
             yield Problem(value.position, f"{name}: {path} is not a directory")
 
 
-def _operators(operators: Value | None, locate: Locate, files: FileSystem) -> Iterator[Problem]:
-    for value in operators.items if isinstance(operators, Array) else (operators,):
-        is_path = isinstance(value, Scalar) and not str(value.value).startswith("eyJ")
-        path = _path(value, locate) if is_path else None
-        if path is not None and value is not None and _is_absent(path, files):
+def _operator_problems(operators: Value | None, locate: Locate, files: FileSystem) -> Iterator[Problem]:
+    """Yield a problem for each operator file that does not exist or has no valid operator JWT."""
+    if operators is None:
+        return
+    for value in _values_of(operators):
+        is_path = isinstance(value, Scalar) and not str(value.value).startswith(_JWT_START)
+        path = _locate_value(value, locate) if is_path else None
+        if path is None:
+            continue
+        if _is_absent(path, files):
             yield Problem(value.position, f"operator: {path} does not exist")
-        found = files.read_file(path, _LIMIT) if path is not None else None
-        if isinstance(found, Seen) and value is not None and not _is_operator(found.value):
+        content = files.read_file(path, _MAX_FILE_BYTES)
+        if isinstance(content, Seen) and not _is_operator(content.value):
             yield Problem(value.position, f"operator: {path} does not contain the JWT of an operator")
 
 
@@ -92,21 +120,21 @@ def is_of_another_machine(config: Map, files: FileSystem) -> bool:
 
     A single one is taken for a mistake.
     """
-    named = set(_absolute(config))
-    return len(named) > 1 and not any(map(files.exists, named))
+    paths = set(_absolute_paths(config))
+    return len(paths) > 1 and not any(map(files.exists, paths))
 
 
-def _absolute(config: Map) -> Iterator[str]:
+def _absolute_paths(config: Map) -> Iterator[str]:
+    """Yield the absolute paths of the files and directories that a configuration names, in any of its blocks."""
     for entry in config.entries:
-        values = entry.value.items if isinstance(entry.value, Array) else (entry.value,)
-        for value in values:
+        for value in _values_of(entry.value):
             if isinstance(value, Map):
-                yield from _absolute(value)
-            elif isinstance(value, Scalar) and str(value.value).startswith("/") and entry.key.lower() in _PATHS:
+                yield from _absolute_paths(value)
+            elif isinstance(value, Scalar) and str(value.value).startswith("/") and entry.key.lower() in _PATH_SETTINGS:
                 yield str(value.value)
 
 
-_PATHS: Final = frozenset(
+_PATH_SETTINGS: Final = frozenset(
     {
         "cert_file", "key_file", "ca_file", "log_file", "logfile", "pid_file", "pidfile", "store_dir", "storedir",
         "store", "dir", "operator",
@@ -116,46 +144,56 @@ _PATHS: Final = frozenset(
 
 def read_tls_files(config: Map, locate: Locate, files: FileSystem, user: int | None) -> TlsFiles | None:
     """Read the files of the client port; ``None`` without TLS, or if one of them cannot be located."""
-    found = {}
+    raw_files = {}
     for setting, written in named_files(config).items():
         path = locate(written)
         if path is None:
             return None
-        found[setting] = _read_tls_file(setting, path, files, user)
-    if not found:
+        raw_files[setting] = _read_tls_file(setting, path, files, user)
+    if not raw_files:
         return None
-    # the time of a mounted file needs its content, and a private key stays where it is
-    times = [files.written_at(Path(file.path)) for setting, file in found.items() if setting != KEY]
-    return replace(parse_tls_files(config, found), user=user, written_at=max(filter(None, times), default=None))
+    # the time of a mounted file comes only with its content, and a private key is not fetched from its host
+    write_times = [files.written_at(Path(file.path)) for setting, file in raw_files.items() if setting != KEY]
+    last_write = max(filter(None, write_times), default=None)
+    return replace(parse_tls_files(config, raw_files), user=user, written_at=last_write)
 
 
 def _read_tls_file(setting: str, path: Path, files: FileSystem, user: int | None) -> RawFile:
+    """Read a certificate or a key, and note whether ``user``, who runs the server, is denied access to it.
+
+    If the doctor cannot read the file, a ``Condition`` takes the place of its content.
+    """
     entry = files.entry(files.resolve(path)) if user else None
     is_denied = entry is not None and cannot_read(user, entry.user, entry.mode)
     if setting == KEY:
-        content = files.read_key(path, _LIMIT)
+        content = files.read_key(path, _MAX_FILE_BYTES)
     else:
-        found = files.read_file(path, _LIMIT)
-        content = found.value if isinstance(found, Seen) else None
+        result = files.read_file(path, _MAX_FILE_BYTES)
+        content = result.value if isinstance(result, Seen) else None
     if content is None:
-        return RawFile(str(path), Condition.ABSENT if _is_absent(path, files) else Condition.UNKNOWN, is_denied)
+        condition = Condition.ABSENT if _is_absent(path, files) else Condition.UNKNOWN
+        return RawFile(str(path), condition, is_denied)
     return RawFile(str(path), content, is_denied)
 
 
 def _tls_problems(block: Map, locate: Locate, files: FileSystem, user: int | None) -> Iterator[Problem]:
+    """Yield the problems with the files of one TLS block: absent, unreadable, without a certificate, or mismatched.
+
+    The certificate is read before the key, so that the key can be compared with it.
+    """
     certificate = None
     for setting in FILE_SETTINGS:
         value = block.get(setting)
-        path = _path(value, locate)
+        path = _locate_value(value, locate)
         if path is None or value is None:
-            continue
+            continue  # the block does not name this file, or its location is unknown
         file = _read_tls_file(setting, path, files, user)
         if file.content is Condition.ABSENT:
             yield Problem(value.position, f"{setting}: {path} does not exist")
         elif file.is_denied:
             yield Problem(value.position, f"{setting}: the user that runs Symphony cannot read {path}")
         elif isinstance(file.content, Condition):
-            continue
+            continue  # the doctor cannot read the file, but the server may
         elif setting != KEY and not has_certificate(file.content):
             yield Problem(value.position, f"{setting}: {path} contains no certificate")
         elif setting == CERTIFICATE:
@@ -164,7 +202,8 @@ def _tls_problems(block: Map, locate: Locate, files: FileSystem, user: int | Non
             yield Problem(value.position, f"tls: {flaw}")
 
 
-def _path(value: Value | None, locate: Locate) -> Path | None:
+def _locate_value(value: Value | None, locate: Locate) -> Path | None:
+    """Return where the doctor finds the file that a setting names; ``None`` if it names none, or that is unknown."""
     text = value.value if isinstance(value, Scalar) else None
     return locate(text) if isinstance(text, str) and text else None
 
@@ -174,5 +213,7 @@ def _is_absent(path: Path, files: FileSystem) -> bool:
     if files.exists(path):
         return False
     parent = path.parent
-    found = files.list_directory(parent, 1_000_000)
-    return isinstance(found, Seen) or (found.is_absence and (parent == path or _is_absent(parent, files)))
+    listing = files.list_directory(parent, 1_000_000)
+    if isinstance(listing, Seen):
+        return True
+    return listing.is_absence and (parent == path or _is_absent(parent, files))

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 from typing import Final
@@ -47,52 +48,55 @@ _UNIT_FOLDERS: Final = (
 )
 
 
-_TRIES: Final = 2
+_MAX_ATTEMPTS: Final = 2
 """Attempts to read an account that hangs. The first hang may be that of the read-ahead process."""
 
 
 def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[UnusedStore, ...]:
-    """Find stores beside the one that is used: in a node's directory or one below it, or moved aside by a repair."""
+    """Find the stores that have streams, other than the store ``used`` that nats.config names.
+
+    They are searched in ``folder``, in its subdirectories, and in the backups that a repair left beside ``used``.
+    """
     names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
         return ()
     # an interrupted copy leaves a directory with the suffix .part
-    inner = (name for name in names.value if name != "jetstream" and not name.endswith(".part"))
-    candidates = [folder / "jetstream", *(folder / name / "jetstream" for name in inner)]
+    subdirectories = (name for name in names.value if name != "jetstream" and not name.endswith(".part"))
+    candidates = [folder / "jetstream", *(folder / name / "jetstream" for name in subdirectories)]
     if used is not None and used.parent != folder:
         neighbours = items_of(files.list_directory(used.parent, MAX_ENTRIES))
         candidates += (used.parent / name / "jetstream" for name in neighbours if name.startswith("storage.before-"))
-    own = None if used is None else files.resolve(used)
-    others = [each for each in candidates if files.kind(each) == "directory" and files.resolve(each) != own]
-    return tuple(found for each in others if (found := unused_store(str(each), files)) is not None)
+    real_used = None if used is None else files.resolve(used)
+    other_paths = [path for path in candidates if files.kind(path) == "directory" and files.resolve(path) != real_used]
+    stores = (unused_store(str(path), files) for path in other_paths)
+    return tuple(store for store in stores if store is not None)
 
 
 def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
-    """Return the streams in a store that no nats.config names; ``None`` where there are none."""
-    accounts = files.list_directory(path, MAX_ENTRIES)
-    every: list[tuple[str, str]] = []
-    for account in accounts.value if isinstance(accounts, Seen) else ():
+    """Return the streams in a store that no nats.config names; ``None`` where there are none.
+
+    The last message is read only for an evenly spaced sample. The other streams have the sequence -1.
+    """
+    streams: list[tuple[str, str]] = []
+    for account in items_of(files.list_directory(path, MAX_ENTRIES)):
         if is_account_key(account):
-            streams = files.list_directory(f"{path}/{account}/streams", MAX_ENTRIES)
-            every += ((account, name) for name in (streams.value if isinstance(streams, Seen) else ()))
-    if not every:
+            names = items_of(files.list_directory(f"{path}/{account}/streams", MAX_ENTRIES))
+            streams += ((account, name) for name in names)
+    if not streams:
         return None
-    sample = {*every[:: max(1, len(every) // SAMPLE)][:SAMPLE]}
-    return UnusedStore(
-        path,
-        tuple(
-            Position(account, name, last.sequence, last.at)
-            if (account, name) in sample and (last := last_record(f"{path}/{account}/streams/{name}/msgs", files))
-            else Position(account, name, -1, 0.0)
-            for account, name in every
-        ),
-    )
+    step = max(1, len(streams) // SAMPLE)
+    sample = set(streams[::step][:SAMPLE])
+    positions = []
+    for account, name in streams:
+        last = last_record(f"{path}/{account}/streams/{name}/msgs", files) if (account, name) in sample else None
+        positions.append(Position(account, name, last.sequence, last.at) if last else Position(account, name, -1, 0.0))
+    return UnusedStore(path, tuple(positions))
 
 
 def last_record(folder: str, files: FileSystem) -> Record | None:
     """Return the last message of a stream, ``None`` where it cannot be read."""
     names = files.list_directory(folder, MAX_ENTRIES)
-    for name in reversed(block_names(names.value) if isinstance(names, Seen) else ()):
+    for name in reversed(block_names(items_of(names))):
         block = files.read_file(f"{folder}/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
             return None
@@ -106,8 +110,9 @@ def last_record(folder: str, files: FileSystem) -> Record | None:
 
 def block_names(names: Iterable[str]) -> list[str]:
     """Return the names of message blocks, in their order."""
-    numbers = (name.removesuffix(".blk") for name in names if name.endswith(".blk"))
-    return [f"{number}.blk" for number in sorted((each for each in numbers if each.isdecimal()), key=int)]
+    stems = (name.removesuffix(".blk") for name in names if name.endswith(".blk"))
+    numbers = sorted(filter(str.isdecimal, stems), key=int)
+    return [f"{number}.blk" for number in numbers]
 
 
 class StoreDirectory(PartialRead):
@@ -117,125 +122,153 @@ class StoreDirectory(PartialRead):
     """
 
     def __init__(self, path: Path, read_config: StreamConfigReader, files: FileSystem) -> None:
-        """Store the arguments, without reading anything."""
+        """Store the arguments, without reading anything. The attributes collect results that outlast a timeout."""
         super().__init__(files)
-        self._began = time.time()
+        self._began_at = time.time()
         self.path = path
         self._read_config = read_config
         self._accounts: Evidence[tuple[str, ...]] | None = None
         self._real_path = ""
         # a store that never held a stream has no directory yet; the disk of its parent is measured then
-        self._place = path
+        self._measured_path = path
         self._disk: Disk | None = None
         self._unmounted = self._not_at_boot = ""
-        self._is_disk_silent = False
+        self._has_disk_hung = False
         self._is_link = False
         self._awaits_copy = False
         self._replaced: UnusedStore | None = None
         self._restore_points: tuple[RestorePoint, ...] = ()
         self._second_copies: tuple[RestorePoint, ...] = ()
-        self._found: dict[str, tuple[StreamDirectory, ...]] = {}
-        self._begun: tuple[str, list[StreamDirectory]] = ("", [])
-        self._silent: Counter[str] = Counter()
+        self._streams_by_account: dict[str, tuple[StreamDirectory, ...]] = {}
+        self._account_in_progress: tuple[str, list[StreamDirectory]] = ("", [])
+        self._hang_counts: Counter[str] = Counter()
         # by account, the streams that were read just before one that hung
-        self._silent_after: dict[str, set[str]] = {}
+        self._streams_before_hang: dict[str, set[str]] = {}
 
     @property
     def stream_count(self) -> int:
         """Return the number of streams read so far."""
-        return sum(map(len, self._found.copy().values()))
+        return sum(map(len, self._streams_by_account.copy().values()))
 
     def store(self, over: Missing | None = None) -> Evidence[Store]:
-        """Return the store with its accounts and its disk, without the streams."""
+        """Return the store with its accounts and its disk, without the streams.
+
+        If the accounts were not listed, return the reason. ``over`` is the reason why reading ended early.
+        """
         accounts = self._accounts
         if isinstance(accounts, Seen):
-            found = Store(
+            store = Store(
                 str(self.path),
                 accounts.value,
                 self._disk,
                 real_path=self._real_path,
                 unmounted=self._unmounted,
                 not_at_boot=self._not_at_boot,
-                is_absent=self._place != self.path,
+                is_absent=self._measured_path != self.path,
                 is_link=self._is_link,
                 replaced=self._replaced,
                 awaits_copy=self._awaits_copy,
                 restore_points=self._restore_points,
                 second_copies=self._second_copies,
             )
-            return Seen(found, str(self.path))
-        return self._unlisted(over)
+            return Seen(store, str(self.path))
+        return self._why_unlisted(over)
 
     def found(self, over: Missing | None = None, seconds: float = 0.0) -> Evidence[tuple[StreamDirectory, ...]]:
-        """Return the streams read so far. ``over`` is why reading ended after ``seconds``."""
+        """Return the streams read so far, with the reason why others are lacking.
+
+        If reading ended early, ``over`` is the reason and ``seconds`` is the time that it had.
+        """
         accounts = self._accounts
         where = str(self.path)
         if not isinstance(accounts, Seen):
-            return self._unlisted(over)
-        known = self._found.copy()
-        every = tuple(each for account in accounts.value for each in known.get(account, ()))
-        odd = [each for each in every if each.config is None]
-        incomplete = {each.account for each in odd if _is_unread(each)}
-        incomplete.update(account for account in accounts.value if account not in known)
-        if not incomplete:
-            unlisted = next((each.flaw for each in odd if not each.name), None)
-            lacking = None if unlisted is None else Missing.of(Reason.INVALID, where, unlisted)
-            return Seen(self._read_config.once(every), where, lacking, self._began)
-        total = len(accounts.value)
-        read = len(accounts.value) - len(incomplete)
-        what = f"the streams of {read:,} of {total:,} accounts"
-        lacking = partly(what, read, total, None if self.is_complete else over, seconds)
-        return Seen(tuple(self._with_gaps(accounts.value, known)), where, lacking, self._began)
+            return self._why_unlisted(over)
+        streams_by_account = self._streams_by_account.copy()
+        streams = tuple(chain.from_iterable(streams_by_account.get(account, ()) for account in accounts.value))
+        without_config = [stream for stream in streams if stream.config is None]
+        incomplete_accounts = {stream.account for stream in without_config if _is_unread(stream)}
+        incomplete_accounts.update(account for account in accounts.value if account not in streams_by_account)
+        if not incomplete_accounts:
+            # an entry without a name stands for an account whose streams cannot be listed
+            listing_flaw = next((stream.flaw for stream in without_config if not stream.name), None)
+            lacking = None if listing_flaw is None else Missing.of(Reason.INVALID, where, listing_flaw)
+            return Seen(self._read_config.once(streams), where, lacking, self._began_at)
 
-    def _with_gaps(
-        self, accounts: Iterable[str], known: Mapping[str, tuple[StreamDirectory, ...]]
+        total = len(accounts.value)
+        read_count = total - len(incomplete_accounts)
+        failure = None if self.is_complete else over
+        lacking = partly(f"the streams of {read_count:,} of {total:,} accounts", read_count, total, failure, seconds)
+        streams = tuple(self._streams_with_placeholders(accounts.value, streams_by_account))
+        return Seen(streams, where, lacking, self._began_at)
+
+    def _streams_with_placeholders(
+        self, accounts: Iterable[str], streams_by_account: Mapping[str, tuple[StreamDirectory, ...]]
     ) -> Iterator[StreamDirectory]:
-        begun, some = self._begun
+        """Yield the streams of an incomplete read, and an entry without a name for each unfinished account."""
+        current_account, current_streams = self._account_in_progress
         for account in accounts:
-            for each in known.get(account, tuple(some) if account == begun else ()):
+            streams_so_far = tuple(current_streams) if account == current_account else ()
+            for stream in streams_by_account.get(account, streams_so_far):
                 # until a second read confirms it, a broken file may be in the middle of a write
-                is_unproven = _is_unread(each) or (each.is_broken and not self.is_complete)
-                yield replace(each, flaw=None, is_broken=False) if is_unproven else each
-            if account not in known:
+                is_unproven = _is_unread(stream) or (stream.is_broken and not self.is_complete)
+                yield replace(stream, flaw=None, is_broken=False) if is_unproven else stream
+            if account not in streams_by_account:
                 yield StreamDirectory(account, "", None, None)
 
-    def _unlisted(self, over: Missing | None) -> Missing:
+    def _why_unlisted(self, over: Missing | None) -> Missing:
         if isinstance(self._accounts, Missing) and self.is_complete:
             return self._accounts
         return over or Missing.of(Reason.READ_TIMED_OUT, str(self.path))
 
     def _read(self, mine: Reading) -> None:
+        """Read what is still unread: the list of accounts, the directories beside the store, the disk, the streams.
+
+        A disk or an account that made earlier attempts hang is skipped.
+        """
         if not isinstance(self._accounts, Seen):
-            self._accounts = self._list()
-            real = str(self.files.resolve(self.path))
-            self._real_path = real if real != str(self.path) else ""
-            if self._real_path:
-                self._is_link = real != str(self.files.resolve(self.path.parent) / self.path.name)
+            self._accounts = self._list_accounts()
+            self._resolve_links()
+        self._read_neighbours()
+        if isinstance(self._accounts, Missing):
+            return
+        if not self._has_disk_hung:
+            self._read_disk(mine)
+        for account in self._accounts.value:
+            if self._is_read(account) or self._hang_counts[account] >= _MAX_ATTEMPTS:
+                continue
+            self.files.give_way()
+            self._check(mine)
+            streams = self._read_account(mine, account)
+            if streams is not None:
+                self._streams_by_account[account] = streams
+        self._reread_broken()
+
+    def _resolve_links(self) -> None:
+        """Note the real path of the store if it differs, and whether the store itself is a symbolic link."""
+        real_path = str(self.files.resolve(self.path))
+        self._real_path = real_path if real_path != str(self.path) else ""
+        if self._real_path:
+            self._is_link = real_path != str(self.files.resolve(self.path.parent) / self.path.name)
+
+    def _read_neighbours(self) -> None:
+        """Read what repairs have left beside the store: an unfinished copy, restore points and second copies."""
         neighbours = items_of(self.files.list_directory(self.path.parent, MAX_ENTRIES))
         self._awaits_copy = UNFINISHED_COPY in neighbours
         if self._awaits_copy:
             self._replaced = self._read_replaced()
         self._restore_points = tuple(read_restore_points(self.path, neighbours, self.files))
         self._second_copies = tuple(read_second_copies(self.path, neighbours, self.files))
-        if isinstance(self._accounts, Missing):
-            return
-        if not self._is_disk_silent:
-            mine.item = ()
-            mine.since = time.monotonic()
-            self._disk = self.files.disk(self._place)
-            self._compare_mounts()
-            if self._disk is not None and self._place != self.path:
-                self._disk = replace(self._disk, share="", inode="")
-            mine.since = None
-        for account in self._accounts.value:
-            if self._is_read(account) or self._silent[account] >= _TRIES:
-                continue
-            self.files.give_way()
-            self._check(mine)
-            streams = self._account(mine, account)
-            if streams is not None:
-                self._found[account] = streams
-        self._reread_broken()
+
+    def _read_disk(self, reading: Reading) -> None:
+        """Measure the disk of the store, and check its mount. ``reading`` shows the wait, in case the disk hangs."""
+        reading.item = ()
+        reading.since = time.monotonic()
+        self._disk = self.files.disk(self._measured_path)
+        self._compare_mounts()
+        if self._disk is not None and self._measured_path != self.path:
+            # these identify the measured directory, which is only the parent of the store
+            self._disk = replace(self._disk, share="", inode="")
+        reading.since = None
 
     def _read_replaced(self) -> UnusedStore | None:
         """Return the former store whose path is in the marker of an unfinished copy, if it has streams."""
@@ -245,130 +278,163 @@ class StoreDirectory(PartialRead):
         return unused_store(marker.value.decode("utf-8", "replace"), self.files)
 
     def _compare_mounts(self) -> None:
-        """Compare the disk that the store is on with the one that it has after the next start of the machine."""
-        # requested before the disk is checked, so that SSH fetches both in one round trip
-        table = self.files.read_file("/etc/fstab", META_LIMIT)
-        if self._disk is None or not self._disk.mount or isinstance(table, Missing):
-            return
-        path = f"{self._real_path or self.path}/"
-        mount = self._disk.mount.rstrip("/")
-        entries = list(mount_entries(table.value.decode("utf-8", "replace")))
-        wanted = (each.directory.rstrip("/") for each in entries if "noauto" not in each.options)
-        nearest = max((each for each in wanted if path.startswith(f"{each}/")), key=len, default="")
-        self._unmounted = nearest if len(nearest) > len(mount) else ""
-        known = {each.directory.rstrip("/") for each in entries}
-        # an fstab without an entry for / does not control the mounts of this machine
-        if self._disk.device and "" in known and mount not in known and not self._is_mounted_at_boot(mount, known):
-            self._not_at_boot = mount
+        """Compare the mount point that the store is on with /etc/fstab, and note two kinds of mismatch.
 
-    def _is_mounted_at_boot(self, mount: str, known: Iterable[str]) -> bool:
+        ``_unmounted`` is a mount point for the store that is in fstab, but is not mounted. ``_not_at_boot`` is the
+        store's present mount point, if nothing mounts it at the next start of the machine.
+        """
+        # requested before the disk is checked, so that SSH fetches both in one round trip
+        fstab = self.files.read_file("/etc/fstab", META_LIMIT)
+        if self._disk is None or not self._disk.mount or isinstance(fstab, Missing):
+            return
+        store_path = f"{self._real_path or self.path}/"
+        present_mount = self._disk.mount.rstrip("/")
+        entries = list(mount_entries(fstab.value.decode("utf-8", "replace")))
+
+        automatic_mounts = (entry.directory.rstrip("/") for entry in entries if "noauto" not in entry.options)
+        mounts_above_store = (mount for mount in automatic_mounts if store_path.startswith(f"{mount}/"))
+        expected_mount = max(mounts_above_store, key=len, default="")
+        self._unmounted = expected_mount if len(expected_mount) > len(present_mount) else ""
+
+        fstab_mounts = {entry.directory.rstrip("/") for entry in entries}
+        # an fstab without an entry for / does not control the mounts of this machine
+        has_root_entry = "" in fstab_mounts
+        is_missing_in_fstab = self._disk.device and has_root_entry and present_mount not in fstab_mounts
+        if is_missing_in_fstab and not self._is_mounted_at_boot(present_mount, fstab_mounts):
+            self._not_at_boot = present_mount
+
+    def _is_mounted_at_boot(self, mount: str, fstab_mounts: Iterable[str]) -> bool:
         """Tell whether a systemd unit, the host of a container, or an fstab entry for a link mounts a directory."""
         name = mount_unit(mount)
-        units = (f"{folder}/{name}{kind}mount" for folder in _UNIT_FOLDERS for kind in (".", ".auto"))
-        return any(self.files.kind(each) is not None for each in ("/run/systemd/container", *units)) or any(
-            str(self.files.resolve(Path(each))) == mount for each in known if each
-        )
+        telltale_files = ["/run/systemd/container"]
+        for folder in _UNIT_FOLDERS:
+            telltale_files += (f"{folder}/{name}.mount", f"{folder}/{name}.automount")
+        if any(self.files.kind(path) is not None for path in telltale_files):
+            return True
+        return any(str(self.files.resolve(Path(path))) == mount for path in fstab_mounts if path)
 
     def _leave_out(self, item: tuple[str, ...]) -> None:
+        """Note what hung: the disk, the listing of an account, or the stream that follows ``previous_stream``."""
         match item:
             case ():
-                self._is_disk_silent = True
+                self._has_disk_hung = True
             case (account,):
-                self._silent[account] += 1
-            case (account, before):
-                self._silent_after.setdefault(account, set()).add(before)
+                self._hang_counts[account] += 1
+            case (account, previous_stream):
+                self._streams_before_hang.setdefault(account, set()).add(previous_stream)
 
-    def _list(self) -> Evidence[tuple[str, ...]]:
+    def _list_accounts(self) -> Evidence[tuple[str, ...]]:
+        """List the accounts of the store. A store that does not exist yet in its store_dir has none."""
         self.files.read_ahead(self.path)
         names = self.files.list_directory(self.path, MAX_ENTRIES)
         if isinstance(names, Seen):
             return replace(names, value=self._read_config.once(names.value))
         if names.is_absence and self.files.kind(self.path.parent) == "directory":
-            self._place = self.path.parent
+            self._measured_path = self.path.parent
             return Seen((), str(self.path))
         return names
 
     def _is_read(self, account: str) -> bool:
-        known = self._found.get(account)
-        return known is not None and not any(map(_is_unread, known))
+        streams = self._streams_by_account.get(account)
+        return streams is not None and not any(map(_is_unread, streams))
 
-    def _account(self, mine: Reading, account: str) -> tuple[StreamDirectory, ...] | None:
-        """Return the streams of an account; ``None`` if they were not fetched yet."""
+    def _read_account(self, reading: Reading, account: str) -> tuple[StreamDirectory, ...] | None:
+        """Return the streams of an account; ``None`` if they were not fetched yet.
+
+        If they cannot be listed, the result is one entry without a name, which has the reason.
+        """
         folder = f"{self.path}/{account}/streams"
-        mine.item = (account,)
-        mine.since = time.monotonic()
-        streams = self._streams(account, folder)
-        mine.since = None
+        reading.item = (account,)
+        reading.since = time.monotonic()
+        streams = self._open_streams(account, folder)
+        reading.since = None
         if isinstance(streams, Missing):
             if streams.state is State.TIMED_OUT:
                 return None
             is_unlisted = not streams.is_absence and self.files.kind(self.path / account) == "directory"
             return (StreamDirectory(account, "", None, streams.why),) if is_unlisted else ()
-        reading = partial(self._of_account, mine, account, folder, streams.value)
-        return self._read_config.account(account, streams.value.digest, reading)
+        parse_unless_cached = partial(self._parse_streams, reading, account, folder, streams.value)
+        return self._read_config.account(account, streams.value.digest, parse_unless_cached)
 
-    def _streams(self, account: str, folder: str) -> Evidence[AccountStreams]:
-        """Read the streams of an account, and skip those that hung before."""
-        if account not in self._silent_after:
+    def _open_streams(self, account: str, folder: str) -> Evidence[AccountStreams]:
+        """Return a reader of the meta.inf of each stream of an account. One that hung before counts as timed out."""
+        if account not in self._streams_before_hang:
             return self.files.read_streams(folder, META_LIMIT)
         names = self.files.list_directory(folder, MAX_ENTRIES)
         if isinstance(names, Missing):
             return names
-        silent = {next((each for each in names.value if each > name), "") for name in self._silent_after[account]}
+        # only the last stream before each hang is known, so the next one in the sorted listing has hung
+        hung_names = {_name_after(previous, names.value) for previous in self._streams_before_hang[account]}
 
         def read() -> Iterator[tuple[str, bytes | Missing]]:
-            others = [each for each in names.value if each not in silent]
-            metas = self.files.read_files(folder, [f"{each}/meta.inf" for each in others], META_LIMIT)
-            for name, meta in zip(others, metas, strict=True):
+            readable_names = [name for name in names.value if name not in hung_names]
+            metas = self.files.read_files(folder, [f"{name}/meta.inf" for name in readable_names], META_LIMIT)
+            for name, meta in zip(readable_names, metas, strict=True):
                 yield name, meta.value if isinstance(meta, Seen) else meta
-            yield from ((each, Missing.of(Reason.READ_TIMED_OUT)) for each in silent if each)
+            yield from ((name, Missing.of(Reason.READ_TIMED_OUT)) for name in hung_names if name)
 
         return Seen(AccountStreams(b"", read), folder)
 
-    def _of_account(
-        self, mine: Reading, account: str, folder: str, streams: AccountStreams
+    def _parse_streams(
+        self, reading: Reading, account: str, folder: str, streams: AccountStreams
     ) -> Iterator[StreamDirectory]:
-        found: list[StreamDirectory] = []
-        self._begun = account, found
-        mine.item = (account, "")
-        mine.since = time.monotonic()
+        """Read and parse the meta.inf of each stream of an account, and return the streams sorted by name.
+
+        While a file is awaited, ``reading`` has the stream before it and the start of the wait. If the file hangs,
+        another thread can thus skip it, and the streams read so far can be reported.
+        """
+        directories: list[StreamDirectory] = []
+        self._account_in_progress = account, directories
+        reading.item = (account, "")
+        reading.since = time.monotonic()
         for name, meta in streams.read():
-            mine.since = None
-            self._check(mine)
+            reading.since = None
+            self._check(reading)
             if not name.startswith("."):  # half deleted: the server removes it at its next start
-                found.append(_stream_directory(account, name, f"{folder}/{name}/meta.inf", meta, self._read_config))
-            mine.item = (account, name)
-            mine.since = time.monotonic()
-        mine.since = None
-        return iter(sorted(found, key=attrgetter("name")))
+                directories.append(
+                    _stream_directory(account, name, f"{folder}/{name}/meta.inf", meta, self._read_config)
+                )
+            reading.item = (account, name)
+            reading.since = time.monotonic()
+        reading.since = None
+        return iter(sorted(directories, key=attrgetter("name")))
 
     def _reread_broken(self) -> None:
         """Read broken meta.inf files again: a file is briefly empty or short while the server overwrites it.
 
         A stream that is gone by then is dropped. One with a different flaw is changing, and does not count as broken.
         """
-        broken = {account for account, streams in self._found.items() if any(map(_is_doubtful, streams))}
+        broken = {
+            account for account, streams in self._streams_by_account.items() if any(map(_needs_second_read, streams))
+        }
         if broken:
             time.sleep(AGAIN)
         for account in broken:
-            self._found[account] = tuple(self._again(self._found[account]))
+            self._streams_by_account[account] = tuple(self._read_again(self._streams_by_account[account]))
 
-    def _again(self, streams: Iterable[StreamDirectory]) -> Iterator[StreamDirectory]:
-        for each in streams:
-            path = each.path(str(self.path))
-            if not _is_doubtful(each):
-                yield each
-            elif (kind := self.files.kind(path)) is None and not self._is_gone(path):
+    def _read_again(self, streams: Iterable[StreamDirectory]) -> Iterator[StreamDirectory]:
+        """Yield the streams, with a second reading in place of each broken one. Omit those that are gone."""
+        for stream in streams:
+            path = stream.path(str(self.path))
+            if not _needs_second_read(stream):
+                yield stream
+                continue
+            kind = self.files.kind(path)
+            if kind is None and not self._is_gone(path):
                 # the host has stopped responding, so the first reading is unconfirmed
-                yield replace(each, is_broken=False)
+                yield replace(stream, is_broken=False)
             elif kind == "directory":
-                meta = self.files.read_file(f"{path}/meta.inf", META_LIMIT)
-                data = meta.value if isinstance(meta, Seen) else meta
-                again = _stream_directory(each.account, each.name, f"{path}/meta.inf", data, self._read_config)
-                if again.config is None and again != each:
-                    again = replace(again, flaw=f"{path}/meta.inf changed while it was read", is_broken=False)
-                is_empty = isinstance(meta, Missing) and meta.is_absence and not self._has_messages(path)
-                yield replace(again, is_empty=is_empty)
+                yield self._second_reading(stream, path)
+
+    def _second_reading(self, first: StreamDirectory, path: str) -> StreamDirectory:
+        """Read a broken meta.inf again. If it has another flaw than at first, it is changing and not broken."""
+        meta = self.files.read_file(f"{path}/meta.inf", META_LIMIT)
+        content = meta.value if isinstance(meta, Seen) else meta
+        second = _stream_directory(first.account, first.name, f"{path}/meta.inf", content, self._read_config)
+        if second.config is None and second != first:
+            second = replace(second, flaw=f"{path}/meta.inf changed while it was read", is_broken=False)
+        is_empty = isinstance(meta, Missing) and meta.is_absence and not self._has_messages(path)
+        return replace(second, is_empty=is_empty)
 
     def _is_gone(self, path: str) -> bool:
         listing = self.files.list_directory(path, MAX_ENTRIES)
@@ -376,7 +442,12 @@ class StoreDirectory(PartialRead):
 
     def _has_messages(self, path: str) -> bool:
         names = self.files.list_directory(f"{path}/msgs", MAX_ENTRIES)
-        return any(each.endswith(".blk") for each in names.value) if isinstance(names, Seen) else not names.is_absence
+        return any(name.endswith(".blk") for name in names.value) if isinstance(names, Seen) else not names.is_absence
+
+
+def _name_after(previous: str, sorted_names: Iterable[str]) -> str:
+    """Return the first name that is greater than ``previous``; empty if there is none."""
+    return next((name for name in sorted_names if name > previous), "")
 
 
 def _is_unread(stream: StreamDirectory) -> bool:
@@ -384,18 +455,22 @@ def _is_unread(stream: StreamDirectory) -> bool:
     return stream.config is None and stream.flaw is None
 
 
-def _is_doubtful(stream: StreamDirectory) -> bool:
+def _needs_second_read(stream: StreamDirectory) -> bool:
+    """Tell whether the meta.inf of a stream was invalid or unreadable, for another reason than encryption or time."""
     return stream.config is None and not stream.encrypted and bool(stream.name) and not _is_unread(stream)
 
 
 def _stream_directory(
     account: str, name: str, file: str, meta: bytes | Missing, read_config: StreamConfigReader
 ) -> StreamDirectory:
+    """Describe a stream's directory by the content of its meta.inf, or by the reason why that is missing."""
     if isinstance(meta, Missing):
-        return StreamDirectory(account, name, None, None if meta.state is State.TIMED_OUT else meta.why)
+        flaw = None if meta.state is State.TIMED_OUT else meta.why  # a timeout is not a flaw of the file
+        return StreamDirectory(account, name, None, flaw)
     try:
         config = read_config(meta, file)
     except FormatError as error:
         encrypted = isinstance(error, EncryptedMetaError)
         return StreamDirectory(account, name, None, str(error), encrypted=encrypted, is_broken=not encrypted)
-    return StreamDirectory(account, config.name if config.name == name else name, config, None)
+    shared_name = config.name if config.name == name else name  # one string object for all nodes saves memory
+    return StreamDirectory(account, shared_name, config, None)

@@ -17,7 +17,10 @@ def can_have_layout(streams: int) -> bool:
 
 
 def layout_of(tree: Tree) -> StoreLayout | None:
-    """Return the layout of a store; ``None`` if a part was not listed, or is behind a link."""
+    """Return the Raft groups that have both their directories in a store, and the streams that have no block.
+
+    Return ``None`` if a part of the store was not listed, or is behind a link.
+    """
     if not tree.is_complete or any(stat.S_ISLNK(entry.mode) for entry in tree.entries.values()):
         return None
     groups: list[str] = []

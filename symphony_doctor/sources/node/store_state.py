@@ -11,10 +11,12 @@ import asyncio
 import posixpath
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from math import inf
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.nats import raft_state
@@ -41,54 +43,68 @@ from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, SAMPLE
 from symphony_doctor.sources.node.stream_configs import StreamConfigReader
 from symphony_doctor.sources.observation import NodeFiles, Observation, RouteProbe, ServerAnswers
 
-_SMALL: Final = 64 * 1024
-_LARGEST_SNAPSHOT: Final = 64 * 1024 * 1024
+_MAX_PEERS_BYTES: Final = 64 * 1024
+_MAX_SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
 _MAX_STREAMS: Final = 1000
 """Streams whose consumers are listed."""
 _MAX_STORES: Final = 8
 """Further stores that a log can name."""
-_GROUP: Final = lazy_pattern(r"[\w-]{1,64}")
+_GROUP_NAME: Final = lazy_pattern(r"[\w-]{1,64}")
 """The name of a Raft group, which is that of a directory."""
 _APPLIED_WITHIN: Final = 0.3
 """Seconds within which a server creates or deletes the directory of a stream, after the meta group has decided so."""
 
 
-def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -> bool:
-    """Tell whether a server does not answer for its store or follows no leader, or a stream on disk is not served.
+_StreamKey: TypeAlias = tuple[str, str]
+"""The account and the name of a stream."""
 
+
+class _NodeState(Struct, frozen=True):
+    """A node, and the state of the meta group in its store."""
+
+    node: NodeFiles
+    meta: MetaStore
+
+
+def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -> bool:
+    """Tell whether the state of the stores must be read, because the reports of the servers are not enough.
+
+    That is so if a server does not report its store or follows no meta leader, or if a stream on disk is not served.
     A file stream with one replica counts too: only the stores show that it was lost, and came back empty.
     """
     nodes = list(files)
-    answered = [
-        each.jetstream.value
-        for each in observations
-        if isinstance(each, ServerAnswers) and isinstance(each.jetstream, Seen)
-    ]
-    if not any(isinstance(each.store, Seen) for each in nodes):
+    reports = [answer.jetstream.value for answer in _server_answers(observations) if isinstance(answer.jetstream, Seen)]
+    if not any(isinstance(node.store, Seen) for node in nodes):
         return False
-    metas = [each.meta for each in answered if each.meta is not None and each.meta.leader]
-    if len(metas) < len(nodes):
+    metas_with_leader = [report.meta for report in reports if report.meta is not None and report.meta.leader]
+    if len(metas_with_leader) < len(nodes):
         # one instance that is configured and runs alone has no meta group
-        return not (
-            len(nodes) == len(answered) == 1 and answered[0].meta is None and not any(map(_is_clustered, nodes))
-        )
-    if any(replica.offline for meta in metas for replica in meta.replicas) or any(
-        stream.config.is_file and (not stream.raft_group or stream.config.num_replicas == 1)
-        for each in answered
-        for stream in each.streams
-    ):
+        is_alone = len(nodes) == len(reports) == 1 and reports[0].meta is None and not any(map(_is_clustered, nodes))
+        return not is_alone
+
+    peers = chain.from_iterable(meta.replicas for meta in metas_with_leader)
+    if any(peer.offline for peer in peers):
         return True
-    if unloaded_in(observations):
+    streams = list(chain.from_iterable(report.streams for report in reports))
+    has_unreplicated_stream = any(
+        stream.config.is_file and (not stream.raft_group or stream.config.num_replicas == 1) for stream in streams
+    )
+    if has_unreplicated_stream or unloaded_in(observations):
         return True
     # servers leave out the streams of accounts that they do not know
-    served = {(stream.account, stream.config.name) for each in answered for stream in each.streams}
-    return any((each.account, each.name) not in served for node in nodes for each in items_of(node.stream_directories))
+    served = {(stream.account, stream.config.name) for stream in streams}
+    directories = chain.from_iterable(items_of(node.stream_directories) for node in nodes)
+    return any((directory.account, directory.name) not in served for directory in directories)
+
+
+def _server_answers(observations: Iterable[Observation]) -> list[ServerAnswers]:
+    return [observation for observation in observations if isinstance(observation, ServerAnswers)]
 
 
 def unloaded_in(observations: Iterable[Observation]) -> set[tuple[str, str]]:
     """Return the streams that the health check of any server misses, and of which no server knows a leader."""
-    answers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
-    missed = {key for answer in answers for key in missed_streams(answer.health)}
+    answers = _server_answers(observations)
+    missed = set(chain.from_iterable(missed_streams(answer.health) for answer in answers))
     for answer in answers:
         if missed and isinstance(answer.jetstream, Seen):
             missed -= {(state.account, state.config.name) for state in answer.jetstream.value.streams if state.leader}
@@ -97,21 +113,24 @@ def unloaded_in(observations: Iterable[Observation]) -> set[tuple[str, str]]:
 
 def has_no_leader(observations: Iterable[Observation]) -> bool:
     """Tell whether no server has reported a meta leader."""
-    answers = (each.jetstream for each in observations if isinstance(each, ServerAnswers))
-    return not any(
-        isinstance(each, Seen) and each.value.meta is not None and each.value.meta.leader for each in answers
-    )
+    reports = (answer.jetstream.value for answer in _server_answers(observations) if isinstance(answer.jetstream, Seen))
+    return not any(report.meta is not None and report.meta.leader for report in reports)
 
 
 def is_unlisted(observations: Iterable[Observation]) -> bool:
-    """Tell whether a server runs that did not list its streams: the log of the meta group names them, too."""
-    every = list(observations)
-    answers = [each for each in every if isinstance(each, ServerAnswers)]
-    running = {each.server_id for each in answers if each.server_id is not None}
-    probes = (each.answer for each in every if isinstance(each, RouteProbe))
-    running |= {each.value.server_id for each in probes if isinstance(each, Seen) and each.value.server_id}
-    has_system = any(isinstance(each, UsedAccess) and each.means.is_system and not each.failure for each in every)
-    return not has_system and bool(running - {each.server_id for each in answers if isinstance(each.jetstream, Seen)})
+    """Tell whether a running server did not list its streams, and there is no login with the system account.
+
+    The streams can then be read from the log of the meta group.
+    """
+    observations = list(observations)
+    answers = _server_answers(observations)
+    running_ids = {answer.server_id for answer in answers if answer.server_id is not None}
+    greetings = (probe.answer for probe in observations if isinstance(probe, RouteProbe))
+    running_ids |= {info.value.server_id for info in greetings if isinstance(info, Seen) and info.value.server_id}
+    ids_with_streams = {answer.server_id for answer in answers if isinstance(answer.jetstream, Seen)}
+    accesses = (access for access in observations if isinstance(access, UsedAccess))
+    has_system_account = any(access.means.is_system and not access.failure for access in accesses)
+    return not has_system_account and bool(running_ids - ids_with_streams)
 
 
 def _is_clustered(files: NodeFiles) -> bool:
@@ -131,121 +150,196 @@ async def with_states(
     is_changing: bool = False,
     unloaded: Container[tuple[str, str]] = (),
 ) -> list[NodeFiles]:
-    """Read the state of every store. What cannot be read is missing with its reason; nothing raises.
+    """Return the nodes with the state of their stores. What cannot be read is missing with its reason; nothing raises.
 
     Pass ``read_config`` if servers are running but cannot be queried for their streams. ``is_stopped`` means that no
     server is known to follow a leader: the stores then decide which messages the next start keeps. With
     ``is_changing``, a server is running, so clients may have deleted streams since the directories were listed. The
     positions of the ``unloaded`` streams are read in addition to the sample.
     """
-    shared = _in_several(nodes, unloaded)
-    read_assigned = partial(_read_assignments, read_config.answered if read_config is not None else None)
-    found = {node.directory: node for node in nodes}
+    sample = _sample_replicated_streams(nodes, unloaded)
+    are_servers_unqueried = read_config is not None
+    with_assignments = partial(_with_assignments, read_config.answered if read_config is not None else None)
+    stores = _StoreStates(nodes, file_systems, deadline)
 
-    async def add(chosen: Sequence[NodeFiles], read: Callable[[NodeFiles, FileSystem], Store]) -> None:
-        stores = await asyncio.gather(
-            *(_settled(node, file_systems[node.directory], read, deadline) for node in chosen)
-        )
-        for node, store in zip(chosen, stores, strict=True):
-            lacking = node.store.lacking if isinstance(node.store, Seen) else None
-            found[node.directory] = replace(node, store=Seen(store, node.store.where, lacking))
-
-    present = [node for node in nodes if isinstance(node.store, Seen)]
-    await add(present, partial(_read_heads, shared))
-    await add(_newest(found.values()), read_assigned)
-    await add(_with_more(found.values()), read_assigned)
+    nodes_with_store = [node for node in nodes if isinstance(node.store, Seen)]
+    await stores.extend(nodes_with_store, partial(_with_meta_head_and_positions, sample))
+    await stores.extend(_nodes_with_newest_state(stores.nodes), with_assignments)
+    await stores.extend(_nodes_with_unassigned_streams(stores.nodes), with_assignments)
     if is_stopped:
-        await add(_deciding(found.values()), read_assigned)
-        if groups := _with_newer_minority(found.values()):
-            stored = [node for node in found.values() if _meta(node) is not None]
-            await add(stored, partial(_with_logs, groups))
+        await stores.extend(_node_with_majority_state(stores.nodes), with_assignments)
+        await stores.add_raft_log_times()
     # without the network, a server can run although none is known to
-    if read_config is not None or is_changing or is_stopped:
-        found = await _reconciled(found, file_systems, deadline, adds=read_config is not None)
-    known = _assigned(found.values())
-    unknown = [node for node in found.values() if _meta(node) is not None and _holds_more(node, known)]
-    await add(unknown, partial(_with_consumers, known))
-    rivals = [node for node in found.values() if isinstance(node.store, Seen) and _holds_more(node, known)]
-    if is_stopped and len(rivals) > 1:
-        await add(rivals, partial(_with_own_positions, known))
-    assignments = _newest_assignments(found.values())
-    holders = [node for node in found.values() if _meta(node) is not None and single_replicas(node, assignments)]
-    await add(holders, partial(with_recreated, assignments))
-    if read_config is not None:
-        interested = [node for node in found.values() if _meta(node) is not None and interest_replicas(node)]
-        await add(interested, with_beginning)
-        await add(older_stores(found.values()), with_oldest_messages)
-    return list(found.values())
+    if are_servers_unqueried or is_changing or is_stopped:
+        await stores.reconcile_listings(may_add=are_servers_unqueried)
+    await stores.add_unassigned_streams(is_stopped=is_stopped)
+    await stores.add_recreated_streams()
+    if are_servers_unqueried:
+        await stores.add_oldest_interest_messages()
+    return stores.nodes
+
+
+class _StoreStates:
+    """The nodes of one sample, to whose stores each method adds a further part of their state on disk."""
+
+    def __init__(self, nodes: Iterable[NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline) -> None:
+        self._by_directory = {node.directory: node for node in nodes}
+        self._file_systems = file_systems
+        self._deadline = deadline
+
+    @property
+    def nodes(self) -> list[NodeFiles]:
+        """Return the nodes with all that was read so far."""
+        return list(self._by_directory.values())
+
+    @property
+    def _nodes_with_meta(self) -> list[NodeFiles]:
+        return [node for node in self.nodes if _meta_of(node) is not None]
+
+    async def extend(self, nodes: Sequence[NodeFiles], read: Callable[[NodeFiles, FileSystem], Store]) -> None:
+        """Call ``read`` for some nodes concurrently, and replace the store of each by the result."""
+        stores = await asyncio.gather(
+            *(_read_store(node, self._file_systems[node.directory], read, self._deadline) for node in nodes)
+        )
+        for node, store in zip(nodes, stores, strict=True):
+            lacking = node.store.lacking if isinstance(node.store, Seen) else None
+            self._by_directory[node.directory] = replace(node, store=Seen(store, node.store.where, lacking))
+
+    async def add_raft_log_times(self) -> None:
+        """Add how far the Raft logs go of those streams whose newest message is in a minority of the stores."""
+        if groups := _groups_with_newer_minority(self.nodes):
+            await self.extend(self._nodes_with_meta, partial(_with_raft_log_times, groups))
+
+    async def reconcile_listings(self, *, may_add: bool) -> None:
+        """Check once more for the directories on which the listing of a store and the meta group disagree.
+
+        The log of the meta group was read later, and streams may have been created, deleted or scaled in between.
+        Pass ``may_add`` only if the assignments were read with their configurations, which a new directory needs.
+        """
+        assignments = _newest_assignments(self.nodes)
+        if not _metas_with_assignments(self.nodes):
+            return
+        nodes = await asyncio.gather(
+            *(
+                _reconcile_listing(
+                    node, self._file_systems[node.directory], assignments, self._deadline, may_add=may_add
+                )
+                for node in self.nodes
+            )
+        )
+        self._by_directory = dict(zip(self._by_directory, nodes, strict=True))
+
+    async def add_unassigned_streams(self, *, is_stopped: bool) -> None:
+        """Add the consumers of the streams that no meta group knows.
+
+        If several nodes of a stopped cluster have such streams, add their last messages too.
+        """
+        assigned = _assigned_streams(self.nodes)
+        members = [node for node in self._nodes_with_meta if _has_unassigned_streams(node, assigned)]
+        await self.extend(members, partial(_with_consumers, assigned))
+        rivals = [
+            node for node in self.nodes if isinstance(node.store, Seen) and _has_unassigned_streams(node, assigned)
+        ]
+        if is_stopped and len(rivals) > 1:
+            await self.extend(rivals, partial(_with_unassigned_positions, assigned))
+
+    async def add_recreated_streams(self) -> None:
+        """Add the streams with one replica that a server has created again, empty, in a new store."""
+        assignments = _newest_assignments(self.nodes)
+        replica_nodes = [node for node in self._nodes_with_meta if single_replicas(node, assignments)]
+        await self.extend(replica_nodes, partial(with_recreated, assignments))
+
+    async def add_oldest_interest_messages(self) -> None:
+        """Add when each store with interest streams began, and to the older stores their oldest such messages."""
+        replica_nodes = [node for node in self._nodes_with_meta if interest_replicas(node)]
+        await self.extend(replica_nodes, with_beginning)
+        await self.extend(older_stores(self.nodes), with_oldest_messages)
+
+
+def _metas_with_assignments(nodes: Iterable[NodeFiles]) -> list[MetaStore]:
+    return [meta for meta in map(_meta_of, nodes) if meta is not None and meta.assignments is not None]
 
 
 def _newest_assignments(nodes: Iterable[NodeFiles]) -> tuple[Assignment, ...]:
-    metas = [meta for node in nodes if (meta := _meta(node)) is not None and meta.assignments is not None]
-    return max(metas, key=lambda each: each.index).assignments or () if metas else ()
+    """Return the assignments of the newest state whose assignments were read; empty if there is none."""
+    metas = _metas_with_assignments(nodes)
+    if not metas:
+        return ()
+    return max(metas, key=lambda meta: meta.index).assignments or ()
 
 
-async def _reconciled(
-    nodes: Mapping[str, NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline, *, adds: bool
-) -> dict[str, NodeFiles]:
-    """Check once more for the directories on which the listing of a store and the log of the meta group disagree.
+async def _reconcile_listing(
+    node: NodeFiles, files: FileSystem, assignments: Sequence[Assignment], deadline: Deadline, *, may_add: bool
+) -> NodeFiles:
+    """Return the node with its listing of streams brought up to date where it differs from the ``assignments``.
 
-    The log was read later. Streams may have been created, deleted or scaled in between. Only with ``adds`` the log
-    has the configurations that new directories need. A stream that a client has deleted counts as gone, also if the
-    server has not applied that yet.
+    A directory is dropped if it is gone by now, or if a client has deleted its stream and the server has not applied
+    that yet. With ``may_add``, an assigned stream whose directory has appeared is added.
     """
-    metas = [meta for node in nodes.values() if (meta := _meta(node)) is not None and meta.assignments is not None]
-    assigned = _newest_assignments(nodes.values())
-    known = {(each.account, each.stream) for each in assigned}
+    listing = node.stream_directories
+    if node.server_name is None or isinstance(listing, Missing) or listing.lacking is not None:
+        return node
+    on_disk = {(directory.account, directory.name): directory for directory in listing.value}
+    peer = peer_id(node.server_name)
+    assigned_here = {
+        (assignment.account, assignment.stream): assignment
+        for assignment in assignments
+        if assignment.storage == "file" and peer in assignment.peers
+    }
+    differences = on_disk.keys() ^ assigned_here.keys() if may_add else on_disk.keys() - assigned_here.keys()
+    doubtful = sorted(differences)[:_MAX_STREAMS]
+    if not doubtful:
+        return node
 
-    async def reconciled(node: NodeFiles) -> NodeFiles:
-        listed = node.stream_directories
-        files = file_systems[node.directory]
-        if not metas or node.server_name is None or isinstance(listed, Missing) or listed.lacking is not None:
-            return node
-        held = {(each.account, each.name): each for each in listed.value}
-        peer = peer_id(node.server_name)
-        own = {(each.account, each.stream): each for each in assigned if each.storage == "file" and peer in each.peers}
-        doubtful = sorted(held.keys() ^ own.keys() if adds else held.keys() - own.keys())[:_MAX_STREAMS]
-        if not doubtful:
-            return node
-        await asyncio.sleep(_APPLIED_WITHIN)
-        unassigned = [key for key in doubtful if key not in known]
-        try:
-            deleted = await files.settle(partial(_deleted, node, files, unassigned), deadline)
-            kinds = await files.settle(
-                lambda: [files.kind(f"{listed.where}/{account}/streams/{stream}") for account, stream in doubtful],
-                deadline,
-            )
-        except (UnreachedError, TimeoutError):
-            return node
-        for key, kind in zip(doubtful, kinds, strict=True):
-            if (kind is None and key[1]) or key in deleted:
-                held.pop(key, None)
-            elif key not in held and kind == "directory":
-                held[key] = StreamDirectory(*key, own[key].config, None)
-        return replace(node, stream_directories=replace(listed, value=tuple(held[key] for key in sorted(held))))
-
-    return dict(zip(nodes, await asyncio.gather(*map(reconciled, nodes.values())), strict=True))
+    await asyncio.sleep(_APPLIED_WITHIN)
+    assigned_anywhere = {(assignment.account, assignment.stream) for assignment in assignments}
+    unassigned = [key for key in doubtful if key not in assigned_anywhere]
+    paths = [f"{listing.where}/{account}/streams/{name}" for account, name in doubtful]
+    try:
+        deleted = await files.settle(partial(_deleted_streams, node, files, unassigned), deadline)
+        kinds = await files.settle(lambda: [files.kind(path) for path in paths], deadline)
+    except (UnreachedError, TimeoutError):
+        return node
+    for key, kind in zip(doubtful, kinds, strict=True):
+        account, name = key
+        is_gone = kind is None and bool(name)  # an entry without a name stands for unlisted streams
+        if is_gone or key in deleted:
+            on_disk.pop(key, None)
+        elif key not in on_disk and kind == "directory":
+            on_disk[key] = StreamDirectory(account, name, assigned_here[key].config, None)
+    directories = tuple(on_disk[key] for key in sorted(on_disk))
+    return replace(node, stream_directories=replace(listing, value=directories))
 
 
-def _deleted(node: NodeFiles, files: FileSystem, streams: Sequence[tuple[str, str]]) -> set[tuple[str, str]]:
-    """Return the streams that the node's own log deletes. One that was created again afterwards is another stream."""
-    if not streams or _meta(node) is None:
+def _deleted_streams(node: NodeFiles, files: FileSystem, streams: Sequence[_StreamKey]) -> set[_StreamKey]:
+    """Return those ``streams`` whose deletion is in the node's own log of the meta group.
+
+    A stream whose meta.inf was written after the deletion is a new one of the same name, and is omitted.
+    """
+    if not streams or _meta_of(node) is None:
         return set()
     store = node.store.get()
-    blocks = _blocks(f"{store.path}/{node.system_account}/_js_/_meta_/msgs", files)
-    times = raft_state.deletions(each.value for each in blocks if isinstance(each, Seen))
-    metas = {key: Path(store.path, key[0], "streams", key[1], "meta.inf") for key in streams if key in times}
-    return {
-        key
-        for key, path in metas.items()
-        if isinstance(files.read_file(path, META_LIMIT), Seen)
-        and (files.written_at(path) or inf) < times[key] + _APPLIED_WITHIN
-    }
+    blocks = _read_blocks(f"{store.path}/{node.system_account}/_js_/_meta_/msgs", files)
+    deletion_times = raft_state.deletions(block.value for block in blocks if isinstance(block, Seen))
+    deleted = set()
+    for account, name in streams:
+        if (account, name) not in deletion_times:
+            continue
+        meta_path = Path(store.path, account, "streams", name, "meta.inf")
+        is_readable = isinstance(files.read_file(meta_path, META_LIMIT), Seen)
+        if is_readable and (files.written_at(meta_path) or inf) < deletion_times[account, name] + _APPLIED_WITHIN:
+            deleted.add((account, name))
+    return deleted
 
 
-async def _settled(
+async def _read_store(
     node: NodeFiles, files: FileSystem, read: Callable[[NodeFiles, FileSystem], Store], deadline: Deadline
 ) -> Store:
+    """Return the store that ``read`` makes for a node.
+
+    If the host is unreachable or the deadline passes, return the present store, with that reason in place of its
+    meta group.
+    """
     store = node.store.get()
     try:
         return await files.settle(lambda: read(node, files), deadline)
@@ -257,55 +351,61 @@ async def _settled(
         )
 
 
-def _meta(node: NodeFiles) -> MetaStore | None:
+def _meta_of(node: NodeFiles) -> MetaStore | None:
     if isinstance(node.store, Missing) or isinstance(node.store.value.meta, Missing):
         return None
     return node.store.value.meta.value
 
 
-def _newest(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
+def _nodes_with_newest_state(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
     """Choose the node with the newest state for each system account, because each has a separate meta group."""
-    best: dict[str, tuple[int, NodeFiles]] = {}
+    newest_nodes: dict[str, NodeFiles] = {}
+    newest_indexes: dict[str, int] = {}
     for node in nodes:
-        meta = _meta(node)
-        if meta is not None and meta.index > best.get(meta.system_account, (-1, node))[0]:
-            best[meta.system_account] = meta.index, node
-    return [node for _, node in best.values()]
+        meta = _meta_of(node)
+        if meta is not None and meta.index > newest_indexes.get(meta.system_account, -1):
+            newest_nodes[meta.system_account] = node
+            newest_indexes[meta.system_account] = meta.index
+    return list(newest_nodes.values())
 
 
-def _assigned(nodes: Iterable[NodeFiles]) -> frozenset[tuple[str, str]]:
+def _assigned_streams(nodes: Iterable[NodeFiles]) -> frozenset[tuple[str, str]]:
     """Return the streams, as (account, name), that the states of the meta groups have."""
-    return frozenset(
-        (each.account, each.stream) for node in nodes if (meta := _meta(node)) for each in meta.assignments or ()
-    )
+    assignments = chain.from_iterable(meta.assignments or () for meta in _metas_with_assignments(nodes))
+    return frozenset((assignment.account, assignment.stream) for assignment in assignments)
 
 
-def _holds_more(node: NodeFiles, known: Container[tuple[str, str]]) -> bool:
-    return any((each.account, each.name) not in known for each in items_of(node.stream_directories))
+def _has_unassigned_streams(node: NodeFiles, assigned: Container[tuple[str, str]]) -> bool:
+    return any((stream.account, stream.name) not in assigned for stream in items_of(node.stream_directories))
 
 
-def _with_more(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
-    """Choose further nodes that hold streams which the newest state does not know."""
-    every = list(nodes)
-    known = _assigned(every)
-    return [
-        node
-        for node in every
-        if (meta := _meta(node)) is not None and meta.assignments is None and _holds_more(node, known)
-    ]
+def _nodes_with_unassigned_streams(nodes: Sequence[NodeFiles]) -> list[NodeFiles]:
+    """Return the nodes whose assignments are unread, and that have streams which the states read so far lack."""
+    assigned = _assigned_streams(nodes)
+    chosen = []
+    for node in nodes:
+        meta = _meta_of(node)
+        if meta is not None and meta.assignments is None and _has_unassigned_streams(node, assigned):
+            chosen.append(node)
+    return chosen
 
 
-def _read_heads(shared: Iterable[StreamDirectory], node: NodeFiles, files: FileSystem) -> Store:
+def _with_meta_head_and_positions(sample: Iterable[StreamDirectory], node: NodeFiles, files: FileSystem) -> Store:
+    """Return the node's store with the peers and the index of its meta group, and the last messages of ``sample``.
+
+    For a store without a meta group, add its consumers, and the system account that it may have had before.
+    """
     store = node.store.get()
     system = node.system_account
-    positions = tuple(filter(None, (_position(store, each.account, each.name, files) for each in shared)))
+    positions = tuple(filter(None, (_read_position(store, stream.account, stream.name, files) for stream in sample)))
     meta = read_meta_head(store, system, files)
     if isinstance(meta, Missing) and meta.is_absence:
-        store = replace(_with_consumers((), node, files), former_system_account=_former(store, system, files))
+        with_consumers = _with_consumers((), node, files)
+        store = replace(with_consumers, former_system_account=_former_system_account(store, system, files))
     return replace(store, meta=meta, positions=positions)
 
 
-def _position(store: Store, account: str, stream: str, files: FileSystem) -> Position | None:
+def _read_position(store: Store, account: str, stream: str, files: FileSystem) -> Position | None:
     last = _last_or_empty(f"{store.path}/{account}/streams/{stream}/msgs", files)
     return Position(account, stream, last.sequence, last.at) if last is not None else None
 
@@ -324,88 +424,118 @@ def _last_or_empty(folder: str, files: FileSystem) -> raft_state.Record | None:
     return raft_state.Record(0, 0.0, b"")
 
 
-def _deciding(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
-    """Choose the node with the newest state that a majority has, if a minority has a newer one."""
-    ranked = sorted(((meta, node) for node in nodes if (meta := _meta(node))), key=lambda each: -each[0].index)
-    if not ranked or len(ranked) <= ranked[0][0].size // 2:
+def _node_with_majority_state(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
+    """Return the node with the newest state of the meta group that a majority of the peers has reached.
+
+    The list is empty if that state is the newest of all, if too few stores were read to know it, or if the node's
+    assignments have been read already.
+    """
+    states = []
+    for node in nodes:
+        meta = _meta_of(node)
+        if meta is not None:
+            states.append(_NodeState(node, meta))
+    if not states:
         return []
-    meta, node = ranked[ranked[0][0].size // 2]
-    return [node] if meta.index < ranked[0][0].index and meta.assignments is None else []
+    states.sort(key=lambda state: -state.meta.index)
+    newest = states[0].meta
+    quorum = newest.size // 2 + 1
+    if len(states) < quorum:
+        return []
+    majority = states[quorum - 1]
+    is_older_and_unread = majority.meta.index < newest.index and majority.meta.assignments is None
+    return [majority.node] if is_older_and_unread else []
 
 
-def _with_newer_minority(nodes: Iterable[NodeFiles]) -> dict[tuple[str, str], str]:
-    """Return the Raft group of each stream whose newest message is in a minority of its stores."""
-    every = list(nodes)
-    stores = (node.store.value for node in every if isinstance(node.store, Seen))
-    last = by_key(((each.account, each.stream), each.last_sequence) for store in stores for each in store.positions)
-    metas = sorted(filter(None, map(_meta, every)), key=lambda each: each.index)
-    return {
-        (each.account, each.stream): each.raft_group
-        for meta in metas
-        for each in meta.assignments or ()
-        if (held := last.get((each.account, each.stream)))
-        and 2 * held.count(max(held)) <= each.replicas
-        and _GROUP.fullmatch(each.raft_group)
-    }
+def _groups_with_newer_minority(nodes: Sequence[NodeFiles]) -> dict[_StreamKey, str]:
+    """Return the Raft group of each stream whose newest message is in no more than half of its replicas."""
+    positions = chain.from_iterable(node.store.value.positions for node in nodes if isinstance(node.store, Seen))
+    last_sequences = by_key(((position.account, position.stream), position.last_sequence) for position in positions)
+    groups = {}
+    # the newest state comes last, so that its name of a group is the one that stays
+    for meta in sorted(filter(None, map(_meta_of, nodes)), key=lambda meta: meta.index):
+        for assignment in meta.assignments or ():
+            key = (assignment.account, assignment.stream)
+            sequences = last_sequences.get(key)
+            is_in_minority = sequences and 2 * sequences.count(max(sequences)) <= assignment.replicas
+            if is_in_minority and _GROUP_NAME.fullmatch(assignment.raft_group):
+                groups[key] = assignment.raft_group
+    return groups
 
 
-def _with_logs(groups: Mapping[tuple[str, str], str], node: NodeFiles, files: FileSystem) -> Store:
-    """Add how far the Raft logs of some streams go: a server that stops under load has messages only there."""
+def _with_raft_log_times(groups: Mapping[_StreamKey, str], node: NodeFiles, files: FileSystem) -> Store:
+    """Return the node's store with the time of the last Raft entry of each stream in ``groups``.
+
+    A server that stops under load has messages that are only in its Raft log.
+    """
     store = node.store.get()
     positions = []
-    for each in store.positions:
-        group = groups.get((each.account, each.stream))
-        log = _last_or_empty(f"{store.path}/{node.system_account}/_js_/{group}/msgs", files) if group else None
+    for position in store.positions:
+        group = groups.get((position.account, position.stream))
+        last_entry = _last_or_empty(f"{store.path}/{node.system_account}/_js_/{group}/msgs", files) if group else None
+        if last_entry is None:
+            positions.append(position)
+            continue
         # read the stream again after the log: an undetected running server may have applied entries meanwhile
-        again = _position(store, each.account, each.stream, files) if log is not None else None
-        positions.append(replace(again, logged_at=log.at) if log is not None and again is not None else each)
+        current = _read_position(store, position.account, position.stream, files)
+        positions.append(position if current is None else replace(current, logged_at=last_entry.at))
     return replace(store, positions=tuple(positions))
 
 
-def _with_own_positions(known: Container[tuple[str, str]], node: NodeFiles, files: FileSystem) -> Store:
-    """Add the last messages of some unassigned streams. They help the operator to choose between such nodes."""
+def _with_unassigned_positions(assigned: Container[_StreamKey], node: NodeFiles, files: FileSystem) -> Store:
+    """Return the node's store with the last messages of some streams that no meta group knows.
+
+    They help the operator to choose between such nodes. Streams of users are preferred to system buckets.
+    """
     store = node.store.get()
-    read = {(each.account, each.stream) for each in store.positions}
-    keys = ((each.account, each.name) for each in node.stream_directories.get() if each.name)
-    own = sorted(
-        (key for key in keys if key not in known and key not in read), key=lambda key: key[1] in SYSTEM_BUCKETS
-    )
-    added = filter(None, (_position(store, *key, files) for key in own[:SAMPLE]))
-    return replace(store, positions=(*store.positions, *added))
+    already_read = {(position.account, position.stream) for position in store.positions}
+    candidates = []
+    for stream in node.stream_directories.get():
+        key = (stream.account, stream.name)
+        if stream.name and key not in assigned and key not in already_read:
+            candidates.append(stream)
+    candidates.sort(key=lambda stream: stream.name in SYSTEM_BUCKETS)
+    positions = (_read_position(store, stream.account, stream.name, files) for stream in candidates[:SAMPLE])
+    return replace(store, positions=(*store.positions, *filter(None, positions)))
 
 
-def _with_consumers(known: Container[tuple[str, str]], node: NodeFiles, files: FileSystem) -> Store:
-    """Add the consumers of streams that no meta group knows: the server deletes them with these."""
-    return replace(node.store.get(), consumers=tuple(_consumers(node, files, known)))
+def _with_consumers(assigned: Container[tuple[str, str]], node: NodeFiles, files: FileSystem) -> Store:
+    """Return the node's store with the consumers of the streams that are not ``assigned``: the server deletes both."""
+    return replace(node.store.get(), consumers=tuple(_list_consumers(node, files, assigned)))
 
 
-def _consumers(node: NodeFiles, files: FileSystem, known: Container[tuple[str, str]]) -> Iterator[StoredConsumer]:
-    """Yield the consumers of the first streams on a node that are not ``known``."""
+def _list_consumers(
+    node: NodeFiles, files: FileSystem, assigned: Container[tuple[str, str]]
+) -> Iterator[StoredConsumer]:
+    """Yield the consumers of the first streams on a node that are not ``assigned``."""
     path = node.store.get().path
     directories = items_of(node.stream_directories)
-    streams = [each for each in directories if each.name and (each.account, each.name) not in known]
-    for each in streams[:_MAX_STREAMS]:
-        found = files.list_directory(f"{each.path(path)}/obs", MAX_ENTRIES)
-        for name in items_of(found):
-            yield StoredConsumer(each.account, each.name, name)
+    streams = [stream for stream in directories if stream.name and (stream.account, stream.name) not in assigned]
+    for stream in streams[:_MAX_STREAMS]:
+        names = files.list_directory(f"{stream.path(path)}/obs", MAX_ENTRIES)
+        for name in items_of(names):
+            yield StoredConsumer(stream.account, stream.name, name)
 
 
-def _former(store: Store, system: str | None, files: FileSystem) -> str | None:
+def _former_system_account(store: Store, system: str | None, files: FileSystem) -> str | None:
     """Find the meta group of another system account in a store."""
-    others = [each for each in store.accounts if each != system and files.kind(f"{store.path}/{each}/_js_/_meta_")]
+    others = [
+        account for account in store.accounts if account != system and files.kind(f"{store.path}/{account}/_js_/_meta_")
+    ]
     return others[0] if others else None
 
 
 def _only_system_account(store: Store, files: FileSystem) -> str | None:
     """Return the one account whose directory has a meta group, for a node whose nats.config does not name it."""
-    found = [account for account in store.accounts if files.exists(f"{store.path}/{account}/_js_/_meta_/peers.idx")]
-    return found[0] if len(found) == 1 else None
+    accounts = [account for account in store.accounts if files.exists(f"{store.path}/{account}/_js_/_meta_/peers.idx")]
+    return accounts[0] if len(accounts) == 1 else None
 
 
 def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evidence[MetaStore]:
-    """Read what the store has of the meta group in which ``system`` is the system account, without its streams.
+    """Read the peers and the last index of the meta group in a store, without its streams.
 
-    It is absent where a server would start a new meta group: with an empty store, or with another system account.
+    ``system`` is the system account, if nats.config names it. The result is absent where a server would start a new
+    meta group: with an empty store, or with another system account.
     """
     if system is None and not store.accounts:
         return Missing.of(Reason.NOT_FOUND, store.path)
@@ -413,67 +543,86 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     if system is None:
         return Missing.of(Reason.UNREADABLE, store.path, "its system account is unknown")
     folder = f"{store.path}/{system}/_js_/_meta_"
-    peers = files.read_file(f"{folder}/peers.idx", _SMALL)
+    peers = files.read_file(f"{folder}/peers.idx", _MAX_PEERS_BYTES)
     snapshots = files.list_directory(f"{folder}/snapshots", MAX_ENTRIES)
     blocks = files.list_directory(f"{folder}/msgs", MAX_ENTRIES)
     if isinstance(peers, Missing):
         return peers
-    lost = next((each for each in (snapshots, blocks) if isinstance(each, Missing) and not each.is_absence), None)
-    if lost is not None:
-        return lost
-    position, _ = raft_state.newest_snapshot(items_of(snapshots))
-    last = 0
-    is_encrypted = False
-    for name in reversed(block_names(blocks.value) if isinstance(blocks, Seen) else ()):
+    for listing in (snapshots, blocks):
+        if isinstance(listing, Missing) and not listing.is_absence:
+            return listing
+
+    snapshot_index, _ = raft_state.newest_snapshot(items_of(snapshots))
+    log_end = _read_log_end(folder, block_names(items_of(blocks)), files)
+    if isinstance(log_end, Missing):
+        return log_end
+    try:
+        size, peer_ids = raft_state.parse_peers(peers.value)
+    except RaftStateError as error:
+        return Missing.of(Reason.UNREADABLE, folder, str(error))
+    index = max(snapshot_index, log_end.index)
+    return Seen(MetaStore(system, size, peer_ids, index, None, log_end.is_encrypted), folder)
+
+
+class _LogEnd(Struct, frozen=True):
+    """The ``index`` of the last entry in a Raft log. It is 0 if the log is empty or encrypted."""
+
+    index: int
+    is_encrypted: bool
+
+
+def _read_log_end(folder: str, names: Sequence[str], files: FileSystem) -> _LogEnd | Missing:
+    """Find the last entry of the Raft group in ``folder``, whose blocks have the ``names``."""
+    has_unreadable_block = False
+    for name in reversed(names):
         block = files.read_file(f"{folder}/msgs/{name}", LARGEST_BLOCK)
         if isinstance(block, Missing):
             # gone since it was listed: the server has made a new snapshot
             return Missing.of(Reason.CHANGING, folder) if block.is_absence else block
-        found = raft_state.last_record(block.value)
-        if found is not None:
-            last = found.sequence
-            break
-        is_encrypted |= not raft_state.is_readable(block.value)
-    try:
-        size, ids = raft_state.parse_peers(peers.value)
-    except RaftStateError as error:
-        return Missing.of(Reason.UNREADABLE, folder, str(error))
-    return Seen(MetaStore(system, size, ids, max(position, last), None, is_encrypted and not last), folder)
+        last_entry = raft_state.last_record(block.value)
+        if last_entry is not None:
+            return _LogEnd(last_entry.sequence, is_encrypted=has_unreadable_block and not last_entry.sequence)
+        has_unreadable_block |= not raft_state.is_readable(block.value)
+    return _LogEnd(0, is_encrypted=has_unreadable_block)
 
 
-def _read_assignments(read_config: ReadConfig | None, node: NodeFiles, files: FileSystem) -> Store:
-    """Add the streams that the meta group knows; without them where they cannot be read."""
+def _with_assignments(read_config: ReadConfig | None, node: NodeFiles, files: FileSystem) -> Store:
+    """Return the node's store with the streams that its meta group knows; unchanged if they cannot be read."""
     store = node.store.get()
     system = node.system_account
     if system is None or isinstance(store.meta, Missing):
         return store
-    found = read_assignments(f"{store.path}/{system}/_js_/_meta_", files, read_config, store.meta.value.index)
-    if isinstance(found, Missing):
+    assignments = read_assignments(f"{store.path}/{system}/_js_/_meta_", files, read_config, store.meta.value.index)
+    if isinstance(assignments, Missing):
         return store
-    return replace(store, meta=Seen(replace(store.meta.value, assignments=found.value), store.meta.where))
+    return replace(store, meta=Seen(replace(store.meta.value, assignments=assignments.value), store.meta.where))
 
 
 def read_assignments(
     folder: str, files: FileSystem, read_config: ReadConfig | None = None, index: int = 0
 ) -> Evidence[tuple[Assignment, ...]]:
-    """Read the streams that the meta group in a folder knows. Its log was seen to have the entry ``index``."""
-    _, name = raft_state.newest_snapshot(items_of(files.list_directory(f"{folder}/snapshots", MAX_ENTRIES)))
-    snapshot = files.read_file(f"{folder}/snapshots/{name}", _LARGEST_SNAPSHOT) if name else None
+    """Read the streams that the meta group in ``folder`` knows, from its newest snapshot and its log.
+
+    ``index`` is the last entry that an earlier read has seen. The snapshot and the log must reach it.
+    """
+    _, snapshot_name = raft_state.newest_snapshot(items_of(files.list_directory(f"{folder}/snapshots", MAX_ENTRIES)))
+    snapshot = files.read_file(f"{folder}/snapshots/{snapshot_name}", _MAX_SNAPSHOT_BYTES) if snapshot_name else None
     if isinstance(snapshot, Missing):
         return snapshot
-    blocks = tuple(_blocks(f"{folder}/msgs", files))
-    lost = next((each for each in blocks if isinstance(each, Missing)), None)
-    if lost is not None:
-        return lost
-    contents = [each.value for each in blocks if isinstance(each, Seen)]
+    blocks = tuple(_read_blocks(f"{folder}/msgs", files))
+    for block in blocks:
+        if isinstance(block, Missing):
+            return block
+    snapshot_content = snapshot.value if snapshot else None
+    block_contents = [block.value for block in blocks if isinstance(block, Seen)]
     try:
-        found = raft_state.assignments(snapshot.value if snapshot else None, contents, read_config, reaches=index)
+        assignments = raft_state.assignments(snapshot_content, block_contents, read_config, reaches=index)
     except RaftStateError as error:
         return Missing.of(Reason.UNREADABLE, folder, str(error))
-    return Seen(found, folder)
+    return Seen(assignments, folder)
 
 
-def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
+def _read_blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
     """Yield the message blocks of a store in their order."""
     names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
@@ -483,48 +632,57 @@ def _blocks(folder: str, files: FileSystem) -> Iterator[Evidence[bytes]]:
     yield from files.read_files(folder, block_names(names.value), LARGEST_BLOCK)
 
 
-def _in_several(nodes: Iterable[NodeFiles], wanted: Container[tuple[str, str]]) -> list[StreamDirectory]:
-    """Choose replicated streams that several stores hold: the same ones on every node."""
-    stores = [node.stream_directories.value for node in nodes if isinstance(node.stream_directories, Seen)]
-    counts: dict[tuple[str, str], tuple[int, StreamDirectory]] = {}
-    for store in stores if len(stores) > 1 else ():
-        for each in store:
-            if each.config is not None and each.config.num_replicas > 1 and each.config.is_file:
-                count, _ = counts.get((each.account, each.name), (0, each))
-                counts[each.account, each.name] = count + 1, each
-    every = [counts[key][1] for key in sorted(counts) if counts[key][0] > 1]
-    step = max(1, len(every) // SAMPLE)
-    return [
-        stream for index, stream in enumerate(every) if index % step == 0 or (stream.account, stream.name) in wanted
-    ]
+def _sample_replicated_streams(nodes: Iterable[NodeFiles], required: Container[_StreamKey]) -> list[StreamDirectory]:
+    """Return an evenly spaced sample of the replicated file streams that are in several stores.
+
+    The same sample is read on every node, so that the stores can be compared. It includes the ``required`` streams.
+    """
+    listings = [node.stream_directories.value for node in nodes if isinstance(node.stream_directories, Seen)]
+    if len(listings) <= 1:
+        return []
+    store_counts: dict[_StreamKey, int] = {}
+    directories: dict[_StreamKey, StreamDirectory] = {}
+    for stream in chain.from_iterable(listings):
+        if stream.config is not None and stream.config.num_replicas > 1 and stream.config.is_file:
+            key = (stream.account, stream.name)
+            store_counts[key] = store_counts.get(key, 0) + 1
+            directories[key] = stream
+    shared_keys = [key for key in sorted(store_counts) if store_counts[key] > 1]
+    step = max(1, len(shared_keys) // SAMPLE)
+    return [directories[key] for index, key in enumerate(shared_keys) if index % step == 0 or key in required]
 
 
 async def with_unused(
     nodes: Sequence[NodeFiles], file_systems: Mapping[str, FileSystem], deadline: Deadline
 ) -> list[NodeFiles]:
     """Add the stores that logs name but nats.config does not, because the streams may be there."""
+    return list(await asyncio.gather(*(_with_logged_stores(node, file_systems, deadline) for node in nodes)))
 
-    async def with_logged_stores(node: NodeFiles) -> NodeFiles:
-        if isinstance(node.store, Missing) or not (paths := _logged_stores(node)):
-            return node
-        files = file_systems[node.directory]
-        try:
-            found = await files.settle(
-                lambda: tuple(filter(None, (unused_store(each, files) for each in paths))), deadline
-            )
-        except (UnreachedError, TimeoutError):
-            return node
-        store = node.store.value
-        return replace(node, store=replace(node.store, value=replace(store, unused=(*store.unused, *found))))
 
-    return list(await asyncio.gather(*map(with_logged_stores, nodes)))
+async def _with_logged_stores(node: NodeFiles, file_systems: Mapping[str, FileSystem], deadline: Deadline) -> NodeFiles:
+    """Return the node with the stores that its log names as further unused stores; unchanged if they cannot be read."""
+    if isinstance(node.store, Missing):
+        return node
+    paths = _logged_stores(node)
+    if not paths:
+        return node
+    files = file_systems[node.directory]
+    try:
+        logged_stores = await files.settle(lambda: [unused_store(path, files) for path in paths], deadline)
+    except (UnreachedError, TimeoutError):
+        return node
+    store = node.store.value
+    unused = (*store.unused, *filter(None, logged_stores))
+    return replace(node, store=replace(node.store, value=replace(store, unused=unused)))
 
 
 def _logged_stores(node: NodeFiles) -> tuple[str, ...]:
-    logs = items_of(node.log)
+    """Return the absolute paths of the stores that the node's log names, except those that are known already."""
     store = node.store.get()
-    known = {store.path, *(each.path for each in store.unused)}
+    known_paths = {store.path, *(unused.path for unused in store.unused)}
     # the server logs a relative store_dir as it is written
-    working = node.instance.value.working_directory if isinstance(node.instance, Seen) else ""
-    logged = (posixpath.normpath(posixpath.join(working, path)) for log in logs for path in log.store_directories)
-    return tuple(dict.fromkeys(path for path in logged if path.startswith("/") and path not in known))[:_MAX_STORES]
+    working_directory = node.instance.value.working_directory if isinstance(node.instance, Seen) else ""
+    written_paths = chain.from_iterable(log.store_directories for log in items_of(node.log))
+    paths = (posixpath.normpath(posixpath.join(working_directory, path)) for path in written_paths)
+    new_paths = dict.fromkeys(path for path in paths if path.startswith("/") and path not in known_paths)
+    return tuple(new_paths)[:_MAX_STORES]

@@ -22,15 +22,15 @@ class Interner:
     """Interned tuples: equal ones share one value."""
 
     def __init__(self) -> None:
-        self._known: list[tuple[object, ...]] = []
+        self._values: list[tuple[object, ...]] = []
 
     def __call__(self, value: tuple[T, ...]) -> tuple[T, ...]:
         """Return the first value that was equal."""
-        known = next((each for each in self._known if each == value), None)
-        if known is None:
-            self._known.append(value)
+        interned = next((earlier for earlier in self._values if earlier == value), None)
+        if interned is None:
+            self._values.append(value)
             return value
-        return cast("tuple[T, ...]", known)
+        return cast("tuple[T, ...]", interned)
 
 
 _HEAD: Final = re.compile(rb'\{(?:"Created":"[^"\\]*",)?"name":"((?:KV_|OBJ_)?([A-Za-z0-9_-]+))"')
@@ -38,7 +38,7 @@ _HEAD: Final = re.compile(rb'\{(?:"Created":"[^"\\]*",)?"name":"((?:KV_|OBJ_)?([
 
 _EXTERNAL_SUBJECT: Final = re.compile(r"(?:mirror|sources\.\d+)\.external\.(?:api|deliver)")
 
-_LONGEST: Final = 2_048
+_MAX_CACHED_BYTES: Final = 2_048
 """Largest configuration that is cached, in bytes. A typical one has 600."""
 
 _MAX_REPLICAS: Final = 99
@@ -47,15 +47,15 @@ _MAX_CACHED: Final = 5_000
 """Most cached templates. Even a large cluster has few configurations that differ in more than the name."""
 
 
-class _Alike(Struct):
-    """Configurations whose JSON differs only in the stream's name, by that name.
+class _SimilarConfigs(Struct):
+    """Configurations whose JSON differs only in the stream's name.
 
     ``is_general`` means that the name recurs only in subjects, so a further configuration needs no parsing.
-    The threads of all nodes add to ``known``, so it must not be iterated.
+    The threads of all nodes add to ``by_name``, so it must not be iterated.
     """
 
     first: StreamConfig
-    known: dict[bytes, StreamConfig]
+    by_name: dict[bytes, StreamConfig]
     is_general: bool
 
 
@@ -64,17 +64,17 @@ class _Template(Struct):
 
     config: StreamConfig
     account: str
-    known: dict[str, StreamConfig] = {}
+    by_account: dict[str, StreamConfig] = {}
 
     def for_account(self, account: str) -> StreamConfig:
         """Return the same configuration in another account. It shares the settings that do not name the account."""
-        if account not in self.known:
-            settings = tuple(
-                (setting[0], setting[1].replace(self.account, account)) if self.account in setting[1] else setting
-                for setting in self.config.settings
-            )
-            self.known[account] = replace(self.config, settings=settings)
-        return self.known[account]
+        if account not in self.by_account:
+            settings = []
+            for setting in self.config.settings:
+                path, value = setting
+                settings.append((path, value.replace(self.account, account)) if self.account in value else setting)
+            self.by_account[account] = replace(self.config, settings=tuple(settings))
+        return self.by_account[account]
 
 
 class StreamConfigReader:
@@ -82,30 +82,36 @@ class StreamConfigReader:
 
     def __init__(self, fingerprint: Callable[[str], str]) -> None:
         self._fingerprint = fingerprint
-        self._alike: dict[bytes, _Alike] = {}
+        self._similar_configs: dict[bytes, _SimilarConfigs] = {}
         self._templates: dict[tuple[bytes, ...], _Template] = {}
         self._accounts: dict[tuple[str, bytes], tuple[StreamDirectory, ...]] = {}
         self.once = Interner()
 
     def __call__(self, data: bytes, file: str) -> StreamConfig:
         """Return the configuration in a meta.inf. Raises ``FormatError``, which names the file, if it is invalid."""
-        return self._read(data, lambda: stream_meta.parse(data, file, self._fingerprint))
+        return self._read_cached(data, lambda: stream_meta.parse(data, file, self._fingerprint))
 
     def answered(self, data: bytes, name: str, account: str = "") -> StreamConfig:
         """Return the configuration of the stream ``name`` from the JSON of a server's response.
 
-        Symphony gives each user the same mirrors, except for the key of the user's ``account`` in a subject.
+        Symphony gives each user the same mirrors, except for the key of the user's ``account`` in a subject. So the
+        first such mirror becomes a template, from which those of other accounts are made without parsing.
         """
-        around_account = tuple(data.split(account.encode())) if account and len(data) <= _LONGEST else (data,)
-        if len(around_account) == 1 or not is_account_key(account):
-            return self._read(data, lambda: self._of_api(data, name))
-        template = self._templates.get(around_account)
+        may_use_template = account and len(data) <= _MAX_CACHED_BYTES
+        text_around_account = tuple(data.split(account.encode())) if may_use_template else (data,)
+        mentions = len(text_around_account) - 1
+        if not mentions or not is_account_key(account):
+            return self._read_cached(data, lambda: self._parse_response(data, name))
+        template = self._templates.get(text_around_account)
         if template is not None:
             return template.for_account(account)
-        config = self._of_api(data, name)
-        uses = sum(value.count(account) for path, value in config.settings if _EXTERNAL_SUBJECT.fullmatch(path))
-        if uses == len(around_account) - 1 and len(self._templates) < _MAX_CACHED:
-            self._templates[around_account] = _Template(config, account)
+
+        config = self._parse_response(data, name)
+        mentions_in_subjects = sum(
+            value.count(account) for path, value in config.settings if _EXTERNAL_SUBJECT.fullmatch(path)
+        )
+        if mentions_in_subjects == mentions and len(self._templates) < _MAX_CACHED:
+            self._templates[text_around_account] = _Template(config, account)
         return config
 
     def account(
@@ -115,32 +121,37 @@ class StreamConfigReader:
 
         An account with a broken stream is not cached, because the error names the file on one node.
         """
-        known = self._accounts.get((name, digest))
-        if known is None:
-            known = tuple(read())
-            if digest and all(each.config is not None for each in known):
-                self._accounts[name, digest] = known
-        return known
+        streams = self._accounts.get((name, digest))
+        if streams is None:
+            streams = tuple(read())
+            if digest and all(stream.config is not None for stream in streams):
+                self._accounts[name, digest] = streams
+        return streams
 
-    def _read(self, data: bytes, parse: Callable[[], StreamConfig]) -> StreamConfig:
-        head = _HEAD.match(data) if len(data) <= _LONGEST else None
+    def _read_cached(self, data: bytes, parse: Callable[[], StreamConfig]) -> StreamConfig:
+        """Return the configuration in the JSON ``data``. Call ``parse`` only if the cache cannot provide it.
+
+        Most streams differ only in their names, so the key of the cache is the JSON with a NUL in place of the name.
+        """
+        head = _HEAD.match(data) if len(data) <= _MAX_CACHED_BYTES else None
         if head is None:
             return parse()
-        name, own = head.groups()
-        rest = data[head.end() :].replace(own, b"\0")
-        alike = self._alike.get(rest)
-        if alike is None:
+        name, name_without_prefix = head.groups()
+        cache_key = data[head.end() :].replace(name_without_prefix, b"\0")
+        similar = self._similar_configs.get(cache_key)
+        if similar is None:
             config = parse()
-            in_subjects = sum(value.count(OWN_NAME) for _, value in config.settings)
-            if len(self._alike) < _MAX_CACHED:
-                self._alike[rest] = _Alike(config, {name: config}, rest.count(b"\0") == in_subjects)
+            mentions_in_subjects = sum(value.count(OWN_NAME) for _, value in config.settings)
+            if len(self._similar_configs) < _MAX_CACHED:
+                is_name_only_in_subjects = cache_key.count(b"\0") == mentions_in_subjects
+                self._similar_configs[cache_key] = _SimilarConfigs(config, {name: config}, is_name_only_in_subjects)
             return config
-        found = alike.known.get(name)
-        if found is None:
-            found = alike.known[name] = replace(alike.first, name=name.decode()) if alike.is_general else parse()
-        return found
+        if name not in similar.by_name:
+            similar.by_name[name] = replace(similar.first, name=name.decode()) if similar.is_general else parse()
+        return similar.by_name[name]
 
-    def _of_api(self, data: bytes, name: str) -> StreamConfig:
+    def _parse_response(self, data: bytes, name: str) -> StreamConfig:
+        """Parse the configuration in a server's response. Whatever is invalid or missing gets its default."""
         try:
             config: Any = msgspec.json.decode(data)
         except NOT_JSON:
@@ -149,16 +160,14 @@ class StreamConfigReader:
             config = {"name": name}
         mirror = config.get("mirror")
         sources = config.get("sources")
+        if not isinstance(sources, list):
+            sources = []
         replicas = config.get("num_replicas")
         return StreamConfig(
             name=str(config.get("name", "")),
             storage=str(config.get("storage", "file")),
             num_replicas=min(max(1, replicas), _MAX_REPLICAS) if isinstance(replicas, int) else 1,
             mirror=str(mirror.get("name", "")) if isinstance(mirror, dict) else None,
-            sources=tuple(
-                str(source.get("name", ""))
-                for source in (sources if isinstance(sources, list) else ())
-                if isinstance(source, dict)
-            ),
+            sources=tuple(str(source.get("name", "")) for source in sources if isinstance(source, dict)),
             settings=stream_meta.canonical(config, self._fingerprint),
         )

@@ -16,34 +16,49 @@ class TokenReader:
     """A caching JWT decoder. Nodes and samples mostly have equal JWTs, and each is verified only once."""
 
     def __init__(self) -> None:
-        self._known: dict[bytes, Token | Flaw] = {}
+        self._decoded: dict[bytes, Token | Flaw] = {}
         self.once = Interner()
 
     def __call__(self, text: bytes | str) -> Token | Flaw:
         """Return the claims, or why the text is not a valid JWT."""
         data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
         digest = hashlib.sha256(data).digest()  # it takes less memory than the text
-        if digest not in self._known:
+        if digest not in self._decoded:
             try:
-                self._known[digest] = token_of(decode(data))
+                self._decoded[digest] = token_of(decode(data))
             except JwtError as error:
-                self._known[digest] = Flaw(error.reason.value, error.detail)
-        return self._known[digest]
+                self._decoded[digest] = Flaw(error.reason.value, error.detail)
+        return self._decoded[digest]
 
     def count(self) -> int:
         """Return the number of distinct JWTs so far."""
-        return len(self._known)
+        return len(self._decoded)
 
     def accounts(self) -> dict[bytes, Token]:
         """Return the newest JWT so far of each account, by the SHA-256 digest of its text."""
-        found = [(key, it) for key, it in self._known.copy().items() if isinstance(it, Token) and it.kind == "account"]
-        found.sort(key=lambda each: (each[1].subject, each[1].issued_at or 0))
-        return dict({each[1].subject: each for each in found}.values())
+        accounts = [
+            (digest, token)
+            for digest, token in self._decoded.copy().items()
+            if isinstance(token, Token) and token.kind == "account"
+        ]
+        newest: dict[str, tuple[bytes, Token]] = {}
+        for digest, token in sorted(accounts, key=_account_and_issue_time):
+            newest[token.subject] = digest, token
+        return dict(newest.values())
+
+
+def _account_and_issue_time(decoded: tuple[bytes, Token]) -> tuple[str, float]:
+    _, token = decoded
+    return token.subject, token.issued_at or 0
 
 
 def token_of(jwt: Jwt) -> Token:
-    """Return the public claims of a decoded JWT as the model has them."""
-    limits = jwt.jetstream if jwt.jetstream and jwt.jetstream.grants_jetstream and not jwt.jetstream.tiers else None
+    """Convert a decoded JWT to a ``Token``, which has only its public claims.
+
+    ``max_memory`` and ``max_file`` are -1 unless the JWT grants JetStream without tiers.
+    """
+    has_untiered_limits = jwt.jetstream and jwt.jetstream.grants_jetstream and not jwt.jetstream.tiers
+    limits = jwt.jetstream if has_untiered_limits else None
     return Token(
         kind=jwt.kind,
         subject=jwt.subject,
@@ -65,7 +80,7 @@ def token_of(jwt: Jwt) -> Token:
         tiers=tuple(_tiers(jwt.jetstream)) if jwt.jetstream else (),
         account=jwt.effective_account if jwt.kind == "user" else None,
         revocations=jwt.revocations,
-        **_sharing(jwt.shares),
+        **_share_fields(jwt.shares),
         scoped_keys=jwt.scoped_keys,
         key_salt=jwt.key_salt,
         temporary_keys=jwt.temporary_keys,
@@ -73,20 +88,21 @@ def token_of(jwt: Jwt) -> Token:
 
 
 @lru_cache(maxsize=64)
-def _sharing(shares: tuple[Share, ...]) -> dict[str, Any]:
+def _share_fields(shares: tuple[Share, ...]) -> dict[str, Any]:
     """Return the export and import fields of a ``Token``. They are cached, because all user accounts share them."""
-    exports = {it.type for it in shares if not it.account}
-    imports = {(it.account, it.type) for it in shares if it.account}
+    exports = {share.type for share in shares if not share.account}
+    imports = {(share.account, share.type) for share in shares if share.account}
     return {"shares": shares, "exports": tuple(sorted(exports)), "imports": tuple(sorted(imports))}
 
 
 def _tiers(limits: JetStreamLimits) -> Iterator[Tier]:
     """Yield the JetStream tiers of an account. Limits without tiers become tier 0, which covers all streams."""
     for name, tier in limits.tiers or (("R0", limits),):
-        number = name.removeprefix("R")
-        if tier.grants_jetstream and number.isdecimal() and len(number) == 1:
+        replicas = name.removeprefix("R")  # the tier R3 is for streams with 3 replicas
+        is_valid_name = replicas.isdecimal() and len(replicas) == 1
+        if tier.grants_jetstream and is_valid_name:
             yield Tier(
-                int(number),
+                int(replicas),
                 tier.mem_storage,
                 tier.disk_storage,
                 tier.streams,
