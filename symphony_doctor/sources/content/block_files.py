@@ -13,9 +13,9 @@ from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.files.reading import read_failure
 
-_BLOCK: Final = lazy_pattern(r"([1-9][0-9]{0,9})\.blk")
-_LISTED: Final = lazy_pattern(r"(\S)\S+ +\d+ +\d+ +\d+ +(\d{1,18}) .*? \./([^/ ]+)/msgs(?:/([^/]+)| -> .*)?")
-_DIGEST: Final = lazy_pattern(r"([0-9a-f]{64}) [ *](?:-|\./([^/ ]+)/msgs/([^/]+))")
+_BLOCK_NAME: Final = lazy_pattern(r"([1-9][0-9]{0,9})\.blk")
+_LS_LINE: Final = lazy_pattern(r"(\S)\S+ +\d+ +\d+ +\d+ +(\d{1,18}) .*? \./([^/ ]+)/msgs(?:/([^/]+)| -> .*)?")
+_SHA256SUM_LINE: Final = lazy_pattern(r"([0-9a-f]{64}) [ *](?:-|\./([^/ ]+)/msgs/([^/]+))")
 
 
 class BlockFile(Struct, frozen=True):
@@ -54,7 +54,7 @@ class LocalBlocks:
 
     def listings(self, folder: str, streams: Sequence[str]) -> list[Listing]:
         """List the blocks of some streams."""
-        return [self._listing(f"{folder}/{each}/msgs") for each in streams]
+        return [self._listing(f"{folder}/{stream}/msgs") for stream in streams]
 
     def read(self, path: str, limit: int) -> Evidence[bytes]:
         """Read a file of at most ``limit`` bytes."""
@@ -65,18 +65,20 @@ class LocalBlocks:
         return ""
 
     def _listing(self, folder: str) -> Listing:
+        """Return the number and the size of each block in a stream's ``msgs`` directory."""
         names = self._files.list_directory(folder, MAX_ENTRIES)
         if isinstance(names, Missing):
             return names
-        found = []
-        for name in filter(None, map(_BLOCK.fullmatch, names.value)):
+        blocks = []
+        for match in filter(None, map(_BLOCK_NAME.fullmatch, names.value)):
+            path = f"{folder}/{match.string}"
             try:
-                found.append(BlockFile(int(name[1]), os.lstat(f"{folder}/{name[0]}").st_size))
+                blocks.append(BlockFile(int(match[1]), os.lstat(path).st_size))
             except FileNotFoundError:
-                continue
+                continue  # the server has removed it since the listing
             except OSError as error:
-                return read_failure(error, f"{folder}/{name[0]}", "a file")
-        return Seen(_in_order(found), folder)
+                return read_failure(error, path, "a file")
+        return Seen(_in_order(blocks), folder)
 
 
 class RemoteBlocks:
@@ -92,35 +94,37 @@ class RemoteBlocks:
         self._digested = digested
 
     def listings(self, folder: str, streams: Sequence[str]) -> list[Listing]:
-        """List the blocks of some streams."""
+        """List the blocks of some streams with one request, and return a listing or a failure for each stream."""
         # the server allows no other names, and the script splits them at spaces
-        names = [each for each in streams if each.isprintable() and " " not in each and folder.isprintable()]
-        answer = self._ask((f"B {self._digested} {folder}", f"b {' '.join(names)}")) if names else Seen(b"", folder)
+        safe_names = [name for name in streams if name.isprintable() and " " not in name and folder.isprintable()]
+        request = (f"B {self._digested} {folder}", f"b {' '.join(safe_names)}")
+        answer = self._ask(request) if safe_names else Seen(b"", folder)
         if isinstance(answer, Missing):
             return [answer] * len(streams)
-        found, is_complete = parse_listing(answer.value)
-        if not is_complete and len(names) > 1:
-            # one directory that cannot be read must not cost the others
-            return [self.listings(folder, [each])[0] for each in streams]
+        blocks_by_stream, is_complete = parse_listing(answer.value)
+        if not is_complete and len(safe_names) > 1:
+            # ask for each alone, because one directory that cannot be read must not cost the others
+            return [self.listings(folder, [name])[0] for name in streams]
 
-        def listing(name: str) -> Listing:
+        def listing_of(name: str) -> Listing:
             path = f"{folder}/{name}/msgs"
-            blocks = found.get(name, ())
-            if name not in names or blocks is None:
+            blocks = blocks_by_stream.get(name, ())
+            if name not in safe_names or blocks is None:
                 return Missing.of(Reason.NOT_READ, path, "is not a plain directory. Run the doctor on its host")
             if not is_complete:
                 return Missing.of(Reason.REMOTE_PERMISSION_DENIED, path)
-            return Seen(blocks, path) if name in found else Missing.of(Reason.NOT_FOUND, path)
+            return Seen(blocks, path) if name in blocks_by_stream else Missing.of(Reason.NOT_FOUND, path)
 
-        return [listing(each) for each in streams]
+        return [listing_of(name) for name in streams]
 
     def read(self, path: str, limit: int) -> Evidence[bytes]:
         """Fetch a file of at most ``limit`` bytes."""
         answer = self._ask((f"F {limit + 1}", f"f {path}"))
         if isinstance(answer, Missing):
             return answer
-        if not answer.value.endswith(b"+"):
-            return Missing.of(Reason.CHANGING if self._is_gone(path) else Reason.REMOTE_PERMISSION_DENIED, path)
+        if not answer.value.endswith(b"+"):  # the script appends it to a file that it could read
+            reason = Reason.CHANGING if self._is_gone(path) else Reason.REMOTE_PERMISSION_DENIED
+            return Missing.of(reason, path)
         if len(answer.value) > limit + 1:
             return Missing.of(Reason.TOO_LARGE, path, f"it has more than {limit:,} bytes")
         return Seen(answer.value[:-1], path)
@@ -128,8 +132,8 @@ class RemoteBlocks:
     def digest(self, path: str) -> str:
         """Return the SHA-256 of a file; empty if the host has no sha256sum."""
         answer = self._ask((f"H {path}",))
-        found = _DIGEST.fullmatch(os.fsdecode(answer.value).strip()) if isinstance(answer, Seen) else None
-        return found[1] if found else ""
+        match = _SHA256SUM_LINE.fullmatch(os.fsdecode(answer.value).strip()) if isinstance(answer, Seen) else None
+        return match[1] if match else ""
 
     def _is_gone(self, path: str) -> bool:
         answer = self._ask((f"P {path}",))
@@ -137,22 +141,33 @@ class RemoteBlocks:
 
 
 def parse_listing(answer: bytes) -> tuple[dict[str, tuple[BlockFile, ...] | None], bool]:
-    """Read the script's lines of ls and sha256sum. Return the blocks by stream, and whether ls listed all.
+    """Parse the lines of ls and sha256sum that the remote script prints for the blocks of some streams.
 
-    A stream has ``None`` if its ``msgs`` is not a directory.
+    Return the blocks by stream, and whether ls could list everything. A stream has ``None`` in place of blocks if its
+    ``msgs`` is not a directory.
     """
     lines = os.fsdecode(answer).split("\n")
-    digests = {(each[2], each[3]): each[1] for each in map(_DIGEST.fullmatch, lines) if each}
-    found: dict[str, list[BlockFile]] = {}
-    odd = set()
-    for kind, size, stream, name in (each.groups() for each in map(_LISTED.fullmatch, lines) if each):
-        blocks = found.setdefault(stream, [])
+    digests = {}
+    for match in filter(None, map(_SHA256SUM_LINE.fullmatch, lines)):
+        digest, stream, name = match.groups()
+        digests[stream, name] = digest
+
+    blocks_by_stream: dict[str, list[BlockFile]] = {}
+    without_directory = set()
+    for match in filter(None, map(_LS_LINE.fullmatch, lines)):
+        kind, size, stream, name = match.groups()  # the line of msgs itself has no name
+        blocks = blocks_by_stream.setdefault(stream, [])
         if name is None and kind != "d":
-            odd.add(stream)
-        elif number := _BLOCK.fullmatch(name or ""):
-            blocks.append(BlockFile(int(number[1]), int(size), digests.get((stream, name), "")))
-    return {stream: None if stream in odd else _in_order(blocks) for stream, blocks in found.items()}, "+" in lines
+            without_directory.add(stream)
+        elif block_name := _BLOCK_NAME.fullmatch(name or ""):
+            blocks.append(BlockFile(int(block_name[1]), int(size), digests.get((stream, name), "")))
+    listings = {
+        stream: None if stream in without_directory else _in_order(blocks)
+        for stream, blocks in blocks_by_stream.items()
+    }
+    is_complete = "+" in lines
+    return listings, is_complete
 
 
 def _in_order(blocks: Iterable[BlockFile]) -> tuple[BlockFile, ...]:
-    return tuple(sorted(blocks, key=lambda each: each.number))
+    return tuple(sorted(blocks, key=lambda block: block.number))

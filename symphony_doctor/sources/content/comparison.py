@@ -1,7 +1,7 @@
 """Compares all replicas of a stream in one pass, in the order of the sequences.
 
 Replicas cut, compact and compress their blocks at different moments, so messages are compared by sequence and digest.
-A record that only some copies have is mostly a removed message that is not compacted yet. It stays a suspect until a
+A record that only some replicas have is mostly a removed message that is not compacted yet. It stays a suspect until a
 tombstone, an index or a limit of the stream accounts for it.
 """
 
@@ -10,9 +10,11 @@ from __future__ import annotations
 import hashlib
 import time
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from itertools import chain
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -22,13 +24,17 @@ from symphony_doctor.model.stored_copy import LARGEST_BLOCK
 from symphony_doctor.sources.content.block_files import BlockFile
 from symphony_doctor.sources.content.effort import Effort
 from symphony_doctor.sources.content.names import chunk_subject
-from symphony_doctor.sources.content.replica import MAX_MESSAGES, Reader, Retention
+from symphony_doctor.sources.content.replica import MAX_MESSAGES, RemovalRules, ReplicaReader
 
 if TYPE_CHECKING:
     from symphony_doctor.formats.nats.message_block import Checksums, MessageBlock
 
-_APPLIED: Final = 10.0
+_APPLIED_WITHIN_SECONDS: Final = 10.0
 """Seconds within which a current replica has stored a message."""
+
+
+_Digests: TypeAlias = dict[ReplicaReader, dict[int, int]]
+"""The hash of each message by its sequence, for each replica."""
 
 
 class Suspect(Struct):
@@ -36,51 +42,63 @@ class Suspect(Struct):
 
     sequence: int
     subject: bytes
-    versions: list[list[Reader]]
-    lacking: list[Reader]
+    versions: list[list[ReplicaReader]]
+    lacking: list[ReplicaReader]
     is_forked: bool
     """its versions have different times, so they are different writes"""
     newer: int = 0
     """the number of later messages with its subject"""
 
 
-class Fault(Struct, frozen=True):
-    """A message that a copy lacks, or has with other content."""
+class MessageFault(Struct, frozen=True):
+    """A message that a replica lacks, or has with other content. With ``is_contested``, nothing shows who is right."""
 
     subject: bytes
     is_contested: bool = False
 
 
-class _Content:
+class _BlockContent:
     """The bytes of a block, which are the same on each of ``readers``."""
 
     def __init__(self, file: BlockFile, data: bytes | None, digest: str = "") -> None:
         self.number = file.number
         self.size = file.size if data is None else len(data)
         self.data = data
-        self.readers: list[Reader] = []
-        self._given = digest
+        self.readers: list[ReplicaReader] = []
+        self._reported_digest = digest
 
     @cached_property
     def digest(self) -> str:
-        return self._given or hashlib.sha256(self.data or b"").hexdigest()
+        return self._reported_digest or hashlib.sha256(self.data or b"").hexdigest()
 
-    def begins_like(self, other: _Content) -> bool:
+    def begins_like(self, other: _BlockContent) -> bool:
         """Tell whether one of two blocks is the beginning of the other, as while clients write."""
-        mine = self.data
-        theirs = other.data
-        return bool(mine and theirs and (mine.startswith(theirs) or theirs.startswith(mine)))
+        data = self.data
+        other_data = other.data
+        return bool(data and other_data and (data.startswith(other_data) or other_data.startswith(data)))
 
 
-class Comparison:
-    """Reads the copies of one stream. Checksums are always computed for the block numbers in ``doubted``.
+class _Span(NamedTuple):
+    """Some consecutive messages of a block, by their ``positions`` in it."""
+
+    block: MessageBlock
+    positions: range
+
+
+class ReplicaComparison:
+    """One pass over the replicas of a stream. Checksums are always computed for the block numbers in ``doubted``.
 
     ``intact`` identifies the blocks whose checksums are known to match. The comparison adds to it.
     """
 
     def __init__(
-        self, readers: Sequence[Reader], effort: Effort, intact: set[tuple[int, int]], doubted: Collection[int] = ()
+        self,
+        readers: Sequence[ReplicaReader],
+        effort: Effort,
+        intact: set[tuple[int, int]],
+        doubted: Collection[int] = (),
     ) -> None:
+        """Start before the first message, without any suspect."""
         self.readers = readers
         self.descriptions: dict[bytes, bytes] = {}
         """the subject of an object's description, by the subject of its suspect chunks"""
@@ -88,223 +106,340 @@ class Comparison:
         """the numbers of the blocks that had damage or a suspect"""
         self.is_complete = True
         self._config = readers[0].replica.config
-        self._retention = Retention.of(self._config)
+        self._retention = RemovalRules.of(self._config)
         self._effort = effort
         self._intact = intact
-        self._doubted = doubted
+        self._doubted_earlier = doubted
         self._suspects: dict[int, Suspect] = {}
-        self._by_subject: dict[bytes, list[Suspect]] = {}
-        self._deleted: set[int] = set()
-        self._compared = 0
+        self._suspects_by_subject: dict[bytes, list[Suspect]] = {}
+        self._tombstones_ahead: set[int] = set()
+        self._compared_until = 0
 
-    def run(self) -> dict[Reader, dict[int, Fault]]:
-        """Return the faulty messages of each copy by sequence. Raises ``StoppedError``."""
+    def run(self) -> dict[ReplicaReader, dict[int, MessageFault]]:
+        """Read all replicas side by side, and return the faulty messages of each by sequence.
+
+        Raises ``StoppedError``.
+        """
         unfinished = list(self.readers)
         while unfinished:
-            if waiting := [each for each in unfinished if each.queue and not each.has_messages]:
-                self._load(waiting)
+            between_blocks = [reader for reader in unfinished if reader.queue and not reader.has_messages]
+            if between_blocks:
+                self._load_next_blocks(between_blocks)
                 continue
-            for each in [each for each in unfinished if not each.has_messages]:
-                each.finish(self._retention, reads_index=each.replica.files.is_local or self._effort.is_requested)
-                unfinished.remove(each)
+            exhausted = [reader for reader in unfinished if not reader.has_messages]
+            for reader in exhausted:
+                reader.finish(self._retention, reads_index=reader.replica.files.is_local or self._effort.is_requested)
+                unfinished.remove(reader)
             if unfinished:
                 self._compare(unfinished)
-        faults: dict[Reader, dict[int, Fault]] = {each: {} for each in self.readers}
+
+        faults: dict[ReplicaReader, dict[int, MessageFault]] = {reader: {} for reader in self.readers}
         for suspect in self._suspects.values():
-            for reader, fault in (*self._differing(suspect), *self._lacking(suspect)):
+            for reader, fault in (*self._faults_of_differing(suspect), *self._faults_of_lacking(suspect)):
                 faults[reader][suspect.sequence] = fault
         return faults
 
-    def _load(self, readers: list[Reader]) -> None:
+    def _load_next_blocks(self, readers: list[ReplicaReader]) -> None:
         """Move some readers to their next block. Identical blocks are read as one."""
-        contents: list[_Content] = []
-        # with the local bytes at hand, another host need only send a digest
-        for reader in sorted(readers, key=lambda each: not each.replica.files.is_local):
+        contents: list[_BlockContent] = []
+        # local replicas first: with their bytes at hand, another host need only send a digest
+        for reader in sorted(readers, key=lambda reader: not reader.replica.files.is_local):
             file = reader.queue.popleft()
             self._effort.spend(self._config.name, file.size)
             reader.size += file.size
-            if (content := self._content(reader, file, contents)) is not None:
-                content.readers.append(reader)
-                contents += () if content in contents else (content,)
+            content = self._fetch_content(reader, file, contents)
+            if content is None:
+                continue  # the block cannot be read, which the reader has recorded
+            content.readers.append(reader)
+            if content not in contents:
+                contents.append(content)
         for content in contents:
-            self._enter(content, [each for each in contents if each is not content and each.number == content.number])
+            other_versions = [other for other in contents if other is not content and other.number == content.number]
+            self._check_and_enter(content, other_versions)
 
-    def _content(self, reader: Reader, file: BlockFile, known: list[_Content]) -> _Content | None:
-        same = [each for each in known if each.number == file.number]
-        files = reader.replica.files
-        if len(self.readers) > 1 and (digest := file.digest or files.digest(reader.replica.path(f"{file.number}.blk"))):
-            return next((each for each in same if each.digest == digest), _Content(file, None, digest))
+    def _fetch_content(
+        self, reader: ReplicaReader, file: BlockFile, loaded: list[_BlockContent]
+    ) -> _BlockContent | None:
+        """Return the content of a block: an equal one of those ``loaded``, else a new one; ``None`` if unreadable.
+
+        If there are replicas to compare with, only the digest of a block on another host is fetched.
+        """
+        candidates = [content for content in loaded if content.number == file.number]
+        if len(self.readers) > 1:
+            digest = file.digest or reader.replica.files.digest(reader.replica.path(f"{file.number}.blk"))
+            if digest:
+                equal = next((content for content in candidates if content.digest == digest), None)
+                return equal or _BlockContent(file, None, digest)
         data = self._read(reader, file.number)
         if data is None:
             return None
-        return next((each for each in same if each.data == data), _Content(file, data))
+        equal = next((content for content in candidates if content.data == data), None)
+        return equal or _BlockContent(file, data)
 
-    def _read(self, reader: Reader, number: int) -> bytes | None:
-        found = reader.replica.files.read(reader.replica.path(f"{number}.blk"), LARGEST_BLOCK)
-        if not isinstance(found, Missing):
-            return found.value
-        # a running server removes blocks; the second reading has a new listing
-        reader.lose(None if found.is_absence or found.reason is Reason.CHANGING else found)
+    def _read(self, reader: ReplicaReader, number: int) -> bytes | None:
+        """Return the bytes of a block. If it cannot be read, make the reader skip it, and return ``None``."""
+        content = reader.replica.files.read(reader.replica.path(f"{number}.blk"), LARGEST_BLOCK)
+        if not isinstance(content, Missing):
+            return content.value
+        # a running server removes blocks, which is not a failure; the second pass has a new listing
+        was_removed = content.is_absence or content.reason is Reason.CHANGING
+        reader.lose(None if was_removed else content)
         return None
 
-    def _enter(self, content: _Content, others: list[_Content]) -> None:
-        """Check a block if that is needed. ``others`` are the different blocks of its number on other nodes."""
+    def _check_and_enter(self, content: _BlockContent, others: list[_BlockContent]) -> None:
+        """Make a block the current one of the readers that have it, and verify its checksums if that is worthwhile.
+
+        ``others`` are the different blocks of its number on other nodes. A block that all replicas share is skipped
+        without parsing, unless its checksums are due, or its messages could explain an earlier suspect.
+        """
         readers = content.readers
-        number = content.number
         has_twin = len(readers) > 1
-        checksums = None
-        # a block of other hosts travels only if no second host has the same
-        if content.data is not None or not has_twin:
-            # compaction and writes change the size of a block, a flipped bit does not
-            is_suspect = number in self._doubted or (not has_twin and any(each.size == content.size for each in others))
-            is_growing = not self._effort.is_requested and any(map(content.begins_like, others))
-            checksums = self._effort.checksums(content.size, has_twin=has_twin or is_growing, is_suspect=is_suspect)
-        for each in readers if checksums is None else ():
-            each.unchecked += content.size
-            each.is_unconfirmed |= not has_twin
-        if checksums is None and has_twin and len(readers) == len(self.readers) and not self._suspects:
-            for each in readers:
-                each.skip()
+        checksums = self._checksums_for(content, others)
+        if checksums is None:
+            for reader in readers:
+                reader.unchecked += content.size
+                reader.is_unconfirmed |= not has_twin
+        is_on_all_replicas = has_twin and len(readers) == len(self.readers)
+        if checksums is None and is_on_all_replicas and not self._suspects:
+            for reader in readers:
+                reader.skip()
             return
-        data = content.data if content.data is not None else self._read(readers[0], number)
-        block = self._parse(data, number, checksums) if data is not None else None
-        for each in readers:
+
+        data = content.data if content.data is not None else self._read(readers[0], content.number)
+        block = self._parse(data, content.number, checksums) if data is not None else None
+        for reader in readers:
             if block is not None:
-                each.enter(block)
+                reader.enter(block)
             else:
-                each.lose(readers[0].failure)
+                reader.lose(readers[0].failure)
+
+    def _checksums_for(self, content: _BlockContent, others: list[_BlockContent]) -> Checksums | None:
+        """Return the function with which the checksums of a block are computed; ``None`` to leave them unchecked.
+
+        ``others`` are the different blocks of its number on other nodes.
+        """
+        has_twin = len(content.readers) > 1
+        if has_twin and content.data is None:
+            return None  # a block of other hosts is fetched for its checksums only if no second host has the same
+        # compaction and writes change the size of a block, a flipped bit does not
+        differs_at_same_size = not has_twin and any(other.size == content.size for other in others)
+        is_suspect = content.number in self._doubted_earlier or differs_at_same_size
+        is_growing = not self._effort.is_requested and any(map(content.begins_like, others))
+        return self._effort.checksums(content.size, has_twin=has_twin or is_growing, is_suspect=is_suspect)
 
     def _parse(self, data: bytes, number: int, checksums: Checksums | None) -> MessageBlock:
-        """Read the records of a block, and note its damage and its tombstones."""
+        """Read the records of a block, and note its damage and its tombstones.
+
+        A tombstone shows that a message was removed on purpose, so replicas may differ in that message.
+        """
         from symphony_doctor.formats.nats.message_block import MessageBlock  # noqa: PLC0415 - most runs need none
 
-        key = (number, hash(data))
-        checksums = None if key in self._intact else checksums
+        block_id = (number, hash(data))
+        if block_id in self._intact:
+            checksums = None
         block = MessageBlock(data, self._config.name, number, checksums, self._effort.scan)
-        for place in block.damage:
+        for damage in block.damage:
             self.doubted.add(number)
-            self._by_subject.setdefault(block.subject_at(place.offset), [])
+            # tracking the subject lets a later description name the object whose chunk is damaged
+            self._suspects_by_subject.setdefault(block.subject_at(damage.offset), [])
         if checksums is not None and not block.damage:
-            self._intact.add(key)
-        for sequence in block.deleted if len(self.readers) > 1 else ():
-            if sequence > self._compared:
-                self._deleted.add(sequence)
-            else:
-                self._suspects.pop(sequence, None)
+            self._intact.add(block_id)
+        if len(self.readers) > 1:
+            for sequence in block.deleted:
+                if sequence > self._compared_until:
+                    self._tombstones_ahead.add(sequence)
+                else:
+                    self._suspects.pop(sequence, None)
         return block
 
-    def _compare(self, readers: list[Reader]) -> None:
-        """Compare the messages up to the end of the block that ends first."""
-        blocks = {each: each.block for each in readers if each.block is not None}
-        until = min(block.sequences[-1] for block in blocks.values())
-        ranges = {each: range(each.at, bisect_right(block.sequences, until)) for each, block in blocks.items()}
-        ended = [each for each in self.readers if each not in blocks and each.failure is None]
-        digests: dict[Reader, dict[int, int]] = {}
-        if ended or len(set(blocks.values())) > 1:
-            by_block = {(block, ranges[each]): None for each, block in blocks.items()}
-            made = {key: {key[0].sequences[at]: hash(key[0].record(at)) for at in key[1]} for key in by_block}
-            digests = {each: made[block, ranges[each]] for each, block in blocks.items()}
-        first, *others = digests.values() or ({},)
-        odd = {sequence for each in others for sequence, _ in each.items() ^ first.items()}
-        odd.update(first if ended else ())
-        if odd or self._by_subject:
-            places = {block.sequences[at]: (block, at) for each, block in blocks.items() for at in ranges[each]}
-            for sequence in sorted(places):
-                if self._by_subject:
-                    self._follow(*places[sequence])
-                if sequence in odd and sequence not in self._deleted:
-                    self._suspect(sequence, digests, ended)
-        for each, done in ranges.items():
-            each.at = max(each.at, done.stop)
-        self._compared = until
-        self._deleted = {each for each in self._deleted if each > until}
+    def _compare(self, readers: list[ReplicaReader]) -> None:
+        """Compare the messages of the readers up to the end of the block that ends first, and move the readers there.
 
-    def _suspect(self, sequence: int, digests: dict[Reader, dict[int, int]], ended: Iterable[Reader]) -> None:
-        versions = by_key((found.get(sequence), reader) for reader, found in digests.items())
-        lacking = versions.pop(None, [])
-        held = sorted(versions.values(), key=len, reverse=True)
-        records = [record for each in held if (record := _located(each[0], sequence)) is not None]
-        block, at = records[0]
-        lacking += (each for each in ended if _should_have(each, sequence, block.time(at)))
-        if (len(held) == 1 and not lacking) or any(each.has_removed(sequence) for some in held for each in some):
+        A message becomes a suspect if the readers differ in it, or if another replica has ended before it.
+        """
+        blocks = {reader: reader.block for reader in readers if reader.block is not None}
+        until = min(block.sequences[-1] for block in blocks.values())
+        spans = {
+            reader: _Span(block, range(reader.position, bisect_right(block.sequences, until)))
+            for reader, block in blocks.items()
+        }
+        ended = [reader for reader in self.readers if reader not in blocks and reader.failure is None]
+        can_differ = bool(ended) or len(set(blocks.values())) > 1
+        digests = _message_digests(spans) if can_differ else {}
+        differing = _differing_sequences(digests, has_ended_replica=bool(ended))
+
+        if differing or self._suspects_by_subject:
+            for sequence, (block, position) in _messages_in_order(spans.values()):
+                if self._suspects_by_subject:
+                    self._apply_later_message(block, position)
+                if sequence in differing and sequence not in self._tombstones_ahead:
+                    self._note_suspect(sequence, digests, ended)
+
+        for reader, span in spans.items():
+            reader.position = max(reader.position, span.positions.stop)
+        self._compared_until = until
+        self._tombstones_ahead = {sequence for sequence in self._tombstones_ahead if sequence > until}
+
+    def _note_suspect(self, sequence: int, digests: _Digests, ended: Iterable[ReplicaReader]) -> None:
+        """Record a message in which the replicas differ, unless a removal or its expiry explains the difference.
+
+        ``digests`` have the messages of the replicas that are being read. The ``ended`` replicas have no further ones.
+        """
+        readers_by_digest = by_key((messages.get(sequence), reader) for reader, messages in digests.items())
+        lacking = readers_by_digest.pop(None, [])
+        versions = sorted(readers_by_digest.values(), key=len, reverse=True)
+        records = list(filter(None, (_locate_message(readers[0], sequence) for readers in versions)))
+        block, position = records[0]
+        lacking += (reader for reader in ended if _should_have(reader, sequence, block.time(position)))
+
+        has_one_version = len(versions) == 1
+        if has_one_version and not lacking:
+            return  # the replicas that have ended are only behind
+        if any(reader.has_removed(sequence) for reader in chain.from_iterable(versions)):
             return
-        if len(held) == 1 and self._retention.may_have_expired(block.record(at), block.time(at)):
+        if has_one_version and self._retention.may_have_expired(block.record(position), block.time(position)):
             return
-        is_forked = len({each.time(place) for each, place in records}) > 1
+
+        is_forked = len({block.time(position) for block, position in records}) > 1
         if is_forked:
             # a node that is down can have an older stream of the same name
-            held = [left for some in held if (left := [each for each in some if not each.replica.is_left_behind])]
+            versions = _without_stopped_nodes(versions)
         if len(self._suspects) >= MAX_MESSAGES:
             self.is_complete = False
-        elif held:
-            # a damaged length of the subject can reach into the body
-            subjects = [each.subject(place) for each, place in records]
-            subject = subjects[0] if len(held[0]) > 1 else min(subjects, key=len)
-            suspect = self._suspects[sequence] = Suspect(sequence, subject, held, lacking, is_forked)
-            self._by_subject.setdefault(subject, []).append(suspect)
-            self.doubted.update(each.block.number for each in self.readers if each.block is not None)
+        elif versions:
+            subjects = [block.subject(position) for block, position in records]
+            # a damaged length of the subject can reach into the body, so without two equal records the shortest counts
+            subject = subjects[0] if len(versions[0]) > 1 else min(subjects, key=len)
+            self._track(Suspect(sequence, subject, versions, lacking, is_forked))
 
-    def _follow(self, block: MessageBlock, at: int) -> None:
-        """Drop the suspects that a later message replaces, and note which object has suspect chunks."""
-        subject = block.subject(at)
-        limit = self._retention.per_subject
-        chunks = chunk_subject(self._config.name, subject, block.record(at)) if subject.startswith(b"$O.") else None
-        if chunks is not None and chunks in self._by_subject:
-            self.descriptions[chunks] = subject
-        if not (earlier := self._by_subject.get(subject)):
+    def _track(self, suspect: Suspect) -> None:
+        """Add a suspect, and doubt the current block of every replica, so that the next pass checks them."""
+        self._suspects[suspect.sequence] = suspect
+        self._suspects_by_subject.setdefault(suspect.subject, []).append(suspect)
+        self.doubted.update(reader.block.number for reader in self.readers if reader.block is not None)
+
+    def _apply_later_message(self, block: MessageBlock, position: int) -> None:
+        """Drop the suspects that this message replaces, by a rollup or by the stream's limit for each subject.
+
+        If the message describes an object with suspect chunks, note that, so that the report can name the object.
+        """
+        subject = block.subject(position)
+        if subject.startswith(b"$O."):
+            chunks = chunk_subject(self._config.name, subject, block.record(position))
+            if chunks is not None and chunks in self._suspects_by_subject:
+                self.descriptions[chunks] = subject
+        earlier_suspects = self._suspects_by_subject.get(subject)
+        if not earlier_suspects:
             return
-        is_rollup = b"Nats-Rollup" in block.record(at)
-        if limit or is_rollup:
-            for each in earlier:
-                each.newer += 1
-                if is_rollup or each.newer >= limit:
-                    self._suspects.pop(each.sequence, None)
-            earlier[:] = (each for each in earlier if each.sequence in self._suspects)
-            if not earlier:
-                del self._by_subject[subject]
+        limit = self._retention.per_subject
+        is_rollup = b"Nats-Rollup" in block.record(position)
+        if not limit and not is_rollup:
+            return
+        for suspect in earlier_suspects:
+            suspect.newer += 1
+            if is_rollup or suspect.newer >= limit:
+                self._suspects.pop(suspect.sequence, None)
+        earlier_suspects[:] = (suspect for suspect in earlier_suspects if suspect.sequence in self._suspects)
+        if not earlier_suspects:
+            del self._suspects_by_subject[subject]
 
-    def _differing(self, suspect: Suspect) -> Iterator[tuple[Reader, Fault]]:
-        most, *others = suspect.versions
-        is_tied = bool(others) and len(most) == len(others[0])
-        fault = Fault(suspect.subject, is_contested=is_tied or suspect.is_forked)
-        return ((each, fault) for some in (suspect.versions if is_tied else others) for each in some)
+    def _faults_of_differing(self, suspect: Suspect) -> Iterator[tuple[ReplicaReader, MessageFault]]:
+        """Return a fault for each replica that does not have the most common version; for all in a tie."""
+        most_common, *others = suspect.versions
+        is_tied = bool(others) and len(most_common) == len(others[0])
+        fault = MessageFault(suspect.subject, is_contested=is_tied or suspect.is_forked)
+        faulty_versions = suspect.versions if is_tied else others
+        return ((reader, fault) for reader in chain.from_iterable(faulty_versions))
 
-    def _lacking(self, suspect: Suspect) -> Iterator[tuple[Reader, Fault]]:
-        holders = [each for some in suspect.versions for each in some]
+    def _faults_of_lacking(self, suspect: Suspect) -> Iterator[tuple[ReplicaReader, MessageFault]]:
+        """Yield a fault for each replica that lacks a message, if there is evidence that it was not removed on purpose.
+
+        The evidence is damage in that replica, a majority that still has the message, or a server that counts more
+        messages at the same sequence.
+        """
+        with_message = list(chain.from_iterable(suspect.versions))
         # a removal needs a majority, so a minority can merely be behind
-        is_majority = 2 * len(holders) > max(self._config.num_replicas, len(self.readers))
-        # the message that replaced it can be gone without a trace
-        is_live = not self._retention.per_subject or any(each.shows_all_after(suspect.sequence) for each in holders)
-        for reader in (each for each in suspect.lacking if each.failure is None):
+        is_majority = 2 * len(with_message) > max(self._config.num_replicas, len(self.readers))
+        # with a limit for each subject, the message that replaced it can be gone without a trace
+        is_surely_not_replaced = not self._retention.per_subject or any(
+            other.shows_all_after(suspect.sequence) for other in with_message
+        )
+        for reader in suspect.lacking:
+            if reader.failure is not None:
+                continue  # it was not read to its end
             is_oldest = reader.first is None or suspect.sequence < reader.first
             may_be_trimmed = is_oldest and self._retention.is_trimmed
-            if may_be_trimmed and not all(each.is_at_rest and each.last >= reader.last for each in holders):
-                continue
-            if reader.damage or (is_majority and is_live):
-                yield reader, Fault(suspect.subject)
-            elif any(_reports_more(each, reader) for each in holders):
-                yield reader, Fault(suspect.subject, is_contested=not is_majority)
+            if may_be_trimmed and not all(other.is_at_rest and other.last >= reader.last for other in with_message):
+                continue  # a limit may have removed it, and the other replicas are not as far yet
+            if reader.damage or (is_majority and is_surely_not_replaced):
+                yield reader, MessageFault(suspect.subject)
+            elif any(_reports_more(other, reader) for other in with_message):
+                yield reader, MessageFault(suspect.subject, is_contested=not is_majority)
 
 
-def _located(reader: Reader, sequence: int) -> tuple[MessageBlock, int] | None:
-    at = reader.block.find(sequence) if reader.block is not None else None
-    return None if reader.block is None or at is None else (reader.block, at)
+def _message_digests(spans: Mapping[ReplicaReader, _Span]) -> _Digests:
+    """Hash the messages in the span of each reader. Readers with the same span share one result."""
+    by_span: dict[_Span, dict[int, int]] = {}
+    for span in spans.values():
+        if span not in by_span:
+            block, positions = span
+            by_span[span] = {block.sequences[position]: hash(block.record(position)) for position in positions}
+    return {reader: by_span[span] for reader, span in spans.items()}
 
 
-def _should_have(reader: Reader, sequence: int, stored_at: float) -> bool:
-    """Tell whether a copy that ends before a message should have it, and is not merely behind."""
+def _differing_sequences(digests: _Digests, *, has_ended_replica: bool) -> set[int]:
+    """Return the sequences that not all replicas have with the same content. An ended replica has none of them."""
+    if not digests:
+        return set()
+    first, *others = digests.values()
+    sequences = set(first) if has_ended_replica else set()
+    for other in others:
+        sequences.update(sequence for sequence, _ in other.items() ^ first.items())
+    return sequences
+
+
+def _messages_in_order(spans: Iterable[_Span]) -> list[tuple[int, tuple[MessageBlock, int]]]:
+    """Return each sequence in the spans once, in ascending order, with a block that has it and its position there."""
+    messages = {}
+    for block, positions in spans:
+        for position in positions:
+            messages[block.sequences[position]] = block, position
+    return sorted(messages.items(), key=itemgetter(0))
+
+
+def _without_stopped_nodes(versions: Iterable[list[ReplicaReader]]) -> list[list[ReplicaReader]]:
+    """Remove the replicas of nodes that are down while others run, and the versions that only such nodes have."""
+    remaining = []
+    for readers in versions:
+        running = [reader for reader in readers if not reader.replica.is_left_behind]
+        if running:
+            remaining.append(running)
+    return remaining
+
+
+def _locate_message(reader: ReplicaReader, sequence: int) -> tuple[MessageBlock, int] | None:
+    """Return the reader's current block and the position of a message in it; ``None`` if it is not there."""
+    if reader.block is None:
+        return None
+    position = reader.block.find(sequence)
+    return None if position is None else (reader.block, position)
+
+
+def _should_have(reader: ReplicaReader, sequence: int, stored_at: float) -> bool:
+    """Tell whether a replica that ends before a message should have it, and is not merely behind."""
     if sequence <= max((reader.last, *reader.lost[-1:])):
         return True
     replica = reader.replica
     if replica.state is None or not replica.is_live or reader.may_be_unflushed(stored_at):
         return False
-    return sequence <= replica.state.last_sequence or (replica.is_current and stored_at < time.time() - _APPLIED)
+    is_reported = sequence <= replica.state.last_sequence
+    return is_reported or (replica.is_current and stored_at < time.time() - _APPLIED_WITHIN_SECONDS)
 
 
-def _reports_more(one: Reader, other: Reader) -> bool:
+def _reports_more(reader: ReplicaReader, other: ReplicaReader) -> bool:
     """Tell whether a server counts more messages than another one that is equally far."""
-    mine = one.replica.state
-    theirs = other.replica.state
-    if mine is None or theirs is None:
+    state = reader.replica.state
+    other_state = other.replica.state
+    if state is None or other_state is None:
         return False
-    return mine.last_sequence == theirs.last_sequence == one.last and mine.messages > theirs.messages
+    return state.last_sequence == other_state.last_sequence == reader.last and state.messages > other_state.messages

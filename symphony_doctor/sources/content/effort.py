@@ -21,10 +21,10 @@ _IN_A_RUN: Final = 96 * 1024
 _SPARE: Final = 4 * 1024 * 1024
 """Bytes of identical blocks whose checksums `verify` computes in plain Python: about a second."""
 
-_ENOUGH: Final = 0.02
+_MIN_SHARE_FOR_ESTIMATE: Final = 0.02
 """The share of all bytes that must be read before the remaining time is estimated."""
 
-_WHO: Final = "stores"
+_PROGRESS_LABEL: Final = "stores"
 
 
 class StoppedError(Exception):
@@ -37,6 +37,7 @@ class Effort:
     def __init__(
         self, verification: Verification | None, progress: Progress, clock: Callable[[], float] = time.monotonic
     ) -> None:
+        """Start with nothing read, and with the budget for checksums of `verify` or of a diagnosis."""
         self._clock = clock
         self.is_requested = verification is not None
         self.total = 0
@@ -48,10 +49,10 @@ class Effort:
         self._rate = verification.rate if verification is not None else None
         self._progress = progress
         self._stop = threading.Event()
-        self._left = _SPARE if self.is_requested else _IN_A_RUN
-        self._done = 0
-        self._began = self._due = clock()
-        self._shown = ""
+        self._checksum_budget = _SPARE if self.is_requested else _IN_A_RUN
+        self._bytes_read = 0
+        self._began_at = self._next_read_at = clock()
+        self._shown_text = ""
 
     def stop(self) -> None:
         """Make the thread end before its next block."""
@@ -63,12 +64,12 @@ class Effort:
         now = self._clock()
         if self._rate is not None:
             # the work since the last block counts as a part of the pause, but a stall earns no burst
-            self._due = max(self._due + size / self._rate, now)
-        self.busy_until = max(self._due, now)
+            self._next_read_at = max(self._next_read_at + size / self._rate, now)
+        self.busy_until = max(self._next_read_at, now)
         if self.is_requested and stream and not self._stop.is_set():
             self._show(stream, now)
         self.pause(self.busy_until - now)
-        self._done += size
+        self._bytes_read += size
 
     def pause(self, seconds: float) -> None:
         """Sleep for ``seconds``. Raises ``StoppedError`` after ``stop``."""
@@ -79,32 +80,39 @@ class Effort:
         """Return the function for the checksums of a block, or ``None`` if they are not worth their time.
 
         A block ``has_twin`` if another node has the same bytes. Two disks are unlikely to have the same damage.
+        With NumPy, `verify` checks every block. Otherwise, a suspect block is always checked. `verify` also checks each
+        block without a twin, and twins within a budget. A diagnosis checks blocks without a twin within a budget.
         """
-        if self.is_requested and self._fast is not None:
-            return self._fast
-        if not is_suspect and (has_twin or not self.is_requested):
-            if size > self._left or (has_twin and not self.is_requested):
+        if self.is_requested and self._numpy_checksums is not None:
+            return self._numpy_checksums
+        is_required = is_suspect or (self.is_requested and not has_twin)
+        if not is_required:
+            is_twin_in_diagnosis = has_twin and not self.is_requested
+            if is_twin_in_diagnosis or size > self._checksum_budget:
                 return None
-            self._left -= size
+            self._checksum_budget -= size
         from symphony_doctor.formats.nats.message_block import plain_checksums  # noqa: PLC0415 - most runs need none
 
         return plain_checksums
 
     @cached_property
-    def _fast(self) -> Checksums | None:
+    def _numpy_checksums(self) -> Checksums | None:
         from symphony_doctor.formats.nats.fast_hashing import load_numpy_functions  # noqa: PLC0415 - only for `verify`
 
         checksums, self.scan = load_numpy_functions()
         return checksums
 
     def _hide(self) -> None:
-        if self._shown:
-            self._progress.ends(_WHO, self._shown)
+        if self._shown_text:
+            self._progress.ends(_PROGRESS_LABEL, self._shown_text)
 
     def _show(self, stream: str, now: float) -> None:
-        total = max(self.total, self._done)
-        left = (now - self._began) * (total - self._done) / self._done if self._done > total * _ENOUGH else 0.0
-        estimate = f", about {left:.0f} s left" if left >= 1 else ""
+        """Replace the line of progress: the bytes read, the remaining time once it can be estimated, and the stream."""
+        total = max(self.total, self._bytes_read)
+        seconds_left = 0.0
+        if self._bytes_read > total * _MIN_SHARE_FOR_ESTIMATE:
+            seconds_left = (now - self._began_at) * (total - self._bytes_read) / self._bytes_read
+        estimate = f", about {seconds_left:.0f} s left" if seconds_left >= 1 else ""
         self._hide()
-        self._shown = f"{size_words(self._done)} of {size_words(total)}{estimate}: {stream}"
-        self._progress.begins(_WHO, self._shown)
+        self._shown_text = f"{size_words(self._bytes_read)} of {size_words(total)}{estimate}: {stream}"
+        self._progress.begins(_PROGRESS_LABEL, self._shown_text)

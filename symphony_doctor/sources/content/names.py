@@ -16,18 +16,22 @@ _OBJECT_ID: Final = lazy_pattern(rb'"nuid":\s*"([^"]{1,64})"')
 def chunk_subject(stream: str, subject: bytes, record: bytes) -> bytes | None:
     """Return the subject of an object's chunks, if the record is the description of an object."""
     prefix = f"$O.{own_name(stream)}.".encode(errors="surrogateescape")
-    found = _OBJECT_ID.search(record) if subject.startswith(prefix + b"M.") else None
-    return prefix + b"C." + found[1] if found else None
+    object_id = _OBJECT_ID.search(record) if subject.startswith(prefix + b"M.") else None
+    return prefix + b"C." + object_id[1] if object_id else None
 
 
 def names_of(stream: str, subjects: Iterable[bytes], descriptions: Mapping[bytes, bytes]) -> list[str]:
-    """Return each name once. ``descriptions`` maps the subject of an object's chunks to that of its metadata."""
+    """Return the key, object name or subject for each of the ``subjects``, without repetitions.
+
+    ``descriptions`` maps the subject of an object's chunks to that of its metadata.
+    """
     # a damaged subject can reach into the body, which must not be shown
-    plausible = (each for each in dict.fromkeys(subjects) if _SUBJECT.fullmatch(each))
-    return list(dict.fromkeys(_name(stream, descriptions.get(each, each)) for each in plausible))
+    plausible = (subject for subject in dict.fromkeys(subjects) if _SUBJECT.fullmatch(subject))
+    return list(dict.fromkeys(_name(stream, descriptions.get(subject, subject)) for subject in plausible))
 
 
 def _name(stream: str, subject: bytes) -> str:
+    """Return the object or the key that a subject stands for, or else the subject as text."""
     text = subject.decode(errors="replace")
     bucket = own_name(stream)
     if text.startswith(prefix := f"$O.{bucket}.M."):

@@ -1,10 +1,11 @@
-"""One copy of a stream, read block by block, and the damage that can be found without another replica."""
+"""One replica of a stream, read block by block, and the damage that can be found without another replica."""
 
 from __future__ import annotations
 
 import time
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -23,16 +24,16 @@ if TYPE_CHECKING:
 MAX_MESSAGES: Final = 100_000
 """Maximum number of suspect messages that are tracked for one stream."""
 
-_CLOCKS: Final = 300.0
+_MAX_CLOCK_SKEW_SECONDS: Final = 300.0
 """Seconds by which a server's clock may be ahead, so that it lets a message expire early."""
 
 _FLUSHED_WITHIN: Final = 150.0
 """Seconds within which a server writes out every message: the default sync_interval of 2 minutes, and a margin."""
 
-_LARGEST_INDEX: Final = 32 * 1024 * 1024
+_MAX_INDEX_BYTES: Final = 32 * 1024 * 1024
 
 
-class Replica(Struct, frozen=True):
+class ReplicaDirectory(Struct, frozen=True):
     """A stream's directory in the store ``files`` of the node at ``place``. ``state`` is what its server reported.
 
     With ``is_live``, a process on the node's host runs on this directory, so it is not a copy made earlier. With
@@ -53,7 +54,7 @@ class Replica(Struct, frozen=True):
         return f"{self.folder}/{self.config.name}/msgs/{name}"
 
 
-class Retention(Struct, frozen=True):
+class RemovalRules(Struct, frozen=True):
     """The ways in which a stream removes messages without a tombstone. ``max_age`` is in seconds."""
 
     max_age: float
@@ -65,33 +66,41 @@ class Retention(Struct, frozen=True):
     """it writes a record for each sequence"""
 
     @classmethod
-    def of(cls, config: StreamConfig) -> Retention:
+    def of(cls, config: StreamConfig) -> RemovalRules:
         """Return the retention rules of a stream configuration."""
         settings = dict(config.settings)
-        age, per_subject, messages, size = (
-            int(text[:20]) if (text := settings.get(name, "")).isdecimal() else 0
-            for name in ("max_age", "max_msgs_per_subject", "max_msgs", "max_bytes")
+
+        def limit(name: str) -> int:
+            text = settings.get(name, "")
+            return int(text[:20]) if text.isdecimal() else 0
+
+        max_age_nanoseconds = limit("max_age")
+        has_limits_retention = settings.get("retention", "limits").strip('"') == "limits"
+        return cls(
+            max_age=max_age_nanoseconds / 1e9,
+            per_subject=limit("max_msgs_per_subject"),
+            has_ttl=any(settings.get(name) == "true" for name in ("allow_msg_ttl", "allow_msg_schedules")),
+            is_trimmed=any((max_age_nanoseconds, limit("max_msgs"), limit("max_bytes"))),
+            has_every_sequence=has_limits_retention and config.mirror is None,
         )
-        is_kept = settings.get("retention", "limits").strip('"') == "limits"
-        has_ttl = any(settings.get(name) == "true" for name in ("allow_msg_ttl", "allow_msg_schedules"))
-        return cls(age / 1e9, per_subject, has_ttl, bool(age or messages or size), is_kept and config.mirror is None)
 
     def may_have_expired(self, record: bytes, stored_at: float) -> bool:
         """Tell whether a server may have removed a message by its own clock."""
         if self.has_ttl and (b"Nats-TTL" in record or b"Nats-Schedule" in record):
             return True
-        return bool(self.max_age) and stored_at + self.max_age < time.time() + _CLOCKS
+        return bool(self.max_age) and stored_at + self.max_age < time.time() + _MAX_CLOCK_SKEW_SECONDS
 
 
-class Reader:
+class ReplicaReader:
     """A cursor over the blocks of one replica, with the damage found so far."""
 
-    def __init__(self, replica: Replica, blocks: tuple[BlockFile, ...]) -> None:
+    def __init__(self, replica: ReplicaDirectory, blocks: tuple[BlockFile, ...]) -> None:
+        """Start before the first of the ``blocks``. ``first`` and ``last`` become the range of sequences read."""
         self.replica = replica
         self.queue = deque(blocks)
         self.block: MessageBlock | None = None
         """the current block; ``None`` if it was skipped"""
-        self.at = 0
+        self.position = 0
         """the position of the next message in ``block``"""
         self.first: int | None = None
         self.last = 0
@@ -106,23 +115,24 @@ class Reader:
         self.lost: list[int] = []
         """the sequences that the index lists and the blocks lack"""
         self.failure: Missing | None = None
-        self._numbers = [each.number for each in blocks]
-        self._ends: dict[int, tuple[int, int]] = {}
+        self._block_numbers = [block.number for block in blocks]
+        self._block_ends: dict[int, tuple[int, int]] = {}
+        """the last sequence and the size of each block that was read, by its number"""
         self._index_content = b""
         self._last_message = self._last_gap = 0
 
     @property
     def has_messages(self) -> bool:
         """Tell whether the current block has messages that were not compared yet."""
-        return self.block is not None and self.at < len(self.block.sequences)
+        return self.block is not None and self.position < len(self.block.sequences)
 
     @cached_property
     def index(self) -> BlockIndex | None:
-        """The copy's index.db, if it can be read."""
+        """The replica's index.db, if it can be read."""
         from symphony_doctor.formats.nats import block_index  # noqa: PLC0415 - most runs need none
 
-        found = self.replica.files.read(self.replica.path("index.db"), _LARGEST_INDEX)
-        self._index_content = found.value if isinstance(found, Seen) else b""
+        content = self.replica.files.read(self.replica.path("index.db"), _MAX_INDEX_BYTES)
+        self._index_content = content.value if isinstance(content, Seen) else b""
         return block_index.parse(self._index_content)
 
     def has_removed(self, sequence: int) -> bool:
@@ -135,9 +145,9 @@ class Reader:
     @property
     def is_at_rest(self) -> bool:
         """Tell whether the server's state, or else the index, includes the last write. Valid after the last block."""
-        state = self.replica.state
-        known = state.last_sequence if state is not None else self.index.last if self.index is not None else -1
-        return known == self.last
+        if self.replica.state is not None:
+            return self.replica.state.last_sequence == self.last
+        return self.index is not None and self.index.last == self.last
 
     def shows_all_after(self, sequence: int) -> bool:
         """Tell whether every later message is in the index, or still has a record. Valid after the last block."""
@@ -160,7 +170,7 @@ class Reader:
         self.first = self.first or 0
 
     def lose(self, failure: Missing | None) -> None:
-        """Skip a block that could not be read. After a ``failure``, the rest of the copy is unknown."""
+        """Skip a block that could not be read. After a ``failure``, the rest of the replica is unknown."""
         self.block = None
         self.failure = failure
         if failure is not None:
@@ -169,37 +179,48 @@ class Reader:
     def enter(self, block: MessageBlock) -> None:
         """Make ``block`` the current block, and record its sequences and its damage."""
         self.block = block
-        self.at = 0
-        if self.first is None and block.sequences:
-            self.first = block.sequences[0]
-        if sequences := block.sequences:
-            # sequence minus position rises with each gap
-            end = len(sequences) - 1
-            start = sequences[bisect_left(range(end), sequences[end] - end, key=lambda at: sequences[at] - at)]
-            self._last_gap = self._last_gap if start == self._last_message + 1 else start - 1
-            self._last_message = sequences[end]
-        self.last = max((self.last, *block.sequences[-1:], max(block.deleted, default=0)))
-        self._ends[block.number] = block.sequences[-1] if block.sequences else 0, len(block.data)
+        self.position = 0
+        sequences = block.sequences
+        if sequences:
+            if self.first is None:
+                self.first = sequences[0]
+            run_start = _start_of_last_run(sequences)
+            if run_start != self._last_message + 1:
+                self._last_gap = run_start - 1
+            self._last_message = sequences[-1]
+        last_in_block = sequences[-1] if sequences else 0
+        last_tombstone = max(block.deleted, default=0)
+        self.last = max(self.last, last_in_block, last_tombstone)
+        self._block_ends[block.number] = last_in_block, len(block.data)
         if len(self.damage) < MAX_MESSAGES:
             self.damage += block.damage
-            self.subjects += (block.subject_at(each.offset) for each in block.damage)
+            self.subjects += (block.subject_at(damage.offset) for damage in block.damage)
 
-    def finish(self, retention: Retention, *, reads_index: bool) -> None:
-        """Compare the end of each block with the index and with the server. Call it after the last block."""
-        if self.failure is not None or (self.block is None and self._numbers):
+    def finish(self, retention: RemovalRules, *, reads_index: bool) -> None:
+        """Add the blocks to ``damage`` that end earlier than the index or the server reports.
+
+        Call it after the last block. Nothing is added if that block was not parsed, because its end is then unknown.
+        """
+        was_last_block_skipped = self.block is None and bool(self._block_numbers)
+        if self.failure is not None or was_last_block_skipped:
             return
-        short = self._short_blocks(retention) if reads_index else []
+        short_blocks = self._short_blocks(retention) if reads_index else []
         if self.block is not None and self._ends_early(self.block, retention):
-            short.append(BlockDamage(self.block.number, len(self.block.data), DamageKind.INCOMPLETE))
-        is_torn = bool(self.damage) and self.damage[-1].kind is DamageKind.CUT_OFF
-        is_last = is_torn and self.damage[-1].block == self._numbers[-1]
-        if is_last and not self.replica.is_live and all(each.block != self._numbers[-1] for each in short):
+            short_blocks.append(BlockDamage(self.block.number, len(self.block.data), DamageKind.INCOMPLETE))
+        if self._ends_with_interrupted_write(short_blocks):
             # a crash leaves half a record, which the server drops and gets again from its Raft log
             del self.damage[-1], self.subjects[-1]
-        damaged = {each.block for each in self.damage}
-        self.damage += (each for each in dict.fromkeys(short) if each.block not in damaged)
+        damaged_numbers = {damage.block for damage in self.damage}
+        self.damage += (short for short in dict.fromkeys(short_blocks) if short.block not in damaged_numbers)
 
-    def _ends_early(self, block: MessageBlock, retention: Retention) -> bool:
+    def _ends_with_interrupted_write(self, short_blocks: list[BlockDamage]) -> bool:
+        """Tell whether the last block of a stopped server ends within a record, and lacks no known message."""
+        if not self.damage or self.damage[-1].kind is not DamageKind.CUT_OFF or self.replica.is_live:
+            return False
+        last_number = self._block_numbers[-1]
+        return self.damage[-1].block == last_number and all(short.block != last_number for short in short_blocks)
+
+    def _ends_early(self, block: MessageBlock, retention: RemovalRules) -> bool:
         """Tell whether the server had reported a later message before the last block was read."""
         state = self.replica.state
         if state is None or not (self.replica.is_live and retention.has_every_sequence and block.sequences):
@@ -209,38 +230,73 @@ class Reader:
         # a stream that was created again since then has newer messages
         return state.last_sequence > self.last and state.last_at > block.time(-1)
 
-    def _short_blocks(self, retention: Retention) -> list[BlockDamage]:
-        """Return the blocks that lack records of the index, unless the server has written since."""
+    def _short_blocks(self, retention: RemovalRules) -> list[BlockDamage]:
+        """Return the blocks that lack records which index.db lists, and set ``lost`` to the sequences of these.
+
+        The result is empty if the index is damaged, or if the server has written since it saved the index.
+        """
         from symphony_doctor.formats.nats.block_index import is_intact  # noqa: PLC0415 - most runs need none
 
         index = self.index
-        block = self.block
-        if index is None or (block is not None and block.number > index.last_block):
+        if index is None:
             return []
-        short = []
-        lost = list[int]()
-        data = block.data if block is not None and block.number == index.last_block else b""
-        if any(index.last_checksum) and not data.endswith(index.last_checksum):
-            # erasing a message rewrites its checksum
-            if index.last_checksum in data or (block is not None and index.last in block.deleted):
-                return []
-            short.append(BlockDamage(index.last_block, len(data), DamageKind.INCOMPLETE))
-        elif data and not any(index.last_checksum):
+        is_last_indexed = self.block is not None and self.block.number == index.last_block
+        last_data = self.block.data if self.block is not None and is_last_indexed else b""
+        if self._is_index_outdated(index, last_data):
             return []
-        listed = set(self._numbers)
-        for each in index.blocks if not retention.has_ttl else ():
-            last, size = self._ends.get(each.number, (0, 0))
-            missing = list(islice(each.messages_after(last), max(2, MAX_MESSAGES - len(lost))))
-            if each.number in listed:
-                is_lost = bool(missing) and each.number in self._ends
-            else:
-                # the server removes a block without a tombstone when its only message goes, or when it expires
-                is_oldest = each.number < min(self._numbers[:1], default=0)
-                is_lost = len(missing) > 1 and not (is_oldest and retention.is_trimmed)
-            if is_lost and not self.has_removed(missing[-1]):
-                short.append(BlockDamage(each.number, size, DamageKind.INCOMPLETE))
-                lost += missing
-        if not short or not is_intact(self._index_content, self.replica.config.name):
+
+        short_blocks = []
+        if any(index.last_checksum) and not last_data.endswith(index.last_checksum):
+            short_blocks.append(BlockDamage(index.last_block, len(last_data), DamageKind.INCOMPLETE))
+        lost: list[int] = []
+        if not retention.has_ttl:  # a message with a TTL leaves no tombstone
+            for damage, sequences in self._losses(index, retention):
+                short_blocks.append(damage)
+                lost += sequences
+        if not short_blocks or not is_intact(self._index_content, self.replica.config.name):
             return []
         self.lost = lost
-        return short
+        return short_blocks
+
+    def _is_index_outdated(self, index: BlockIndex, last_data: bytes) -> bool:
+        """Tell whether the server has written to the blocks after it saved the index.
+
+        ``last_data`` is the content of the index's last block; empty if the replica does not end with that block.
+        """
+        block = self.block
+        if block is not None and block.number > index.last_block:
+            return True
+        if not any(index.last_checksum):
+            return bool(last_data)  # the index has no last record, so any record is newer
+        if last_data.endswith(index.last_checksum):
+            return False
+        has_later_records = index.last_checksum in last_data
+        # erasing a message rewrites its checksum
+        return has_later_records or (block is not None and index.last in block.deleted)
+
+    def _losses(self, index: BlockIndex, retention: RemovalRules) -> Iterator[tuple[BlockDamage, list[int]]]:
+        """Yield each block of the index whose last messages are not on disk, with the sequences of those messages."""
+        numbers_on_disk = set(self._block_numbers)
+        first_number = self._block_numbers[0] if self._block_numbers else 0
+        lost_count = 0
+        for indexed in index.blocks:
+            last_on_disk, size = self._block_ends.get(indexed.number, (0, 0))
+            missing = list(islice(indexed.messages_after(last_on_disk), max(2, MAX_MESSAGES - lost_count)))
+            if indexed.number in numbers_on_disk:
+                was_read = indexed.number in self._block_ends
+                is_lost = bool(missing) and was_read
+            else:
+                # the server removes a block without a tombstone when its only message goes, or when it expires
+                may_have_expired = indexed.number < first_number and retention.is_trimmed
+                is_lost = len(missing) > 1 and not may_have_expired
+            if is_lost and not self.has_removed(missing[-1]):
+                lost_count += len(missing)
+                yield BlockDamage(indexed.number, size, DamageKind.INCOMPLETE), missing
+
+
+def _start_of_last_run(sequences: Sequence[int]) -> int:
+    """Return the first of the consecutive numbers with which some ascending ``sequences`` end."""
+    # sequence minus position rises with each gap, so it can be searched by bisection
+    end = len(sequences) - 1
+    start = bisect_left(range(end), sequences[end] - end, key=lambda position: sequences[position] - position)
+    return sequences[start]

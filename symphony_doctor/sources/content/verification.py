@@ -1,6 +1,7 @@
-"""Chooses the copies to verify, and reads a stream a second time before it counts a fault.
+"""Chooses the replicas to verify, and reads a stream a second time before it counts a fault.
 
-A running server appends to blocks, rewrites and removes them while they are read. Only damage stays at the same place.
+A running server appends to blocks, rewrites and removes them while they are read. Only damage stays at the same
+place.
 """
 
 from __future__ import annotations
@@ -9,10 +10,9 @@ import asyncio
 import concurrent.futures
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import groupby
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -23,10 +23,10 @@ from symphony_doctor.model.lookup import items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.stored_copy import Affected, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
-from symphony_doctor.sources.content.comparison import Comparison, Fault
+from symphony_doctor.sources.content.comparison import MessageFault, ReplicaComparison
 from symphony_doctor.sources.content.effort import Effort, StoppedError
 from symphony_doctor.sources.content.names import names_of
-from symphony_doctor.sources.content.replica import Reader, Replica
+from symphony_doctor.sources.content.replica import ReplicaDirectory, ReplicaReader
 from symphony_doctor.sources.deadline import Deadline, run_in_thread
 from symphony_doctor.sources.files.file_system import UnreachedError
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -34,23 +34,23 @@ from symphony_doctor.sources.node_hosts import NodeHosts
 from symphony_doctor.sources.observation import NodeFiles, Observation, ServerAnswers
 from symphony_doctor.sources.request import Request, Verification
 
-_SMALL: Final = 1024 * 1024
+_MAX_BYTES_IN_DIAGNOSIS: Final = 1024 * 1024
 """Bytes of a bucket's blocks on one node up to which a diagnosis verifies it."""
 
 _MAX_REINDEXED: Final = 50
 """Streams with a rebuilt index that a diagnosis verifies."""
 
 _MAX_BYTES_WITH_MISSING_BLOCK: Final = 256 * 1024 * 1024
-"""The limit in place of ``_SMALL`` if such a stream lacks a block on one node. The hosts hash the equal blocks."""
+"""The limit of a diagnosis if such a stream lacks a block on one node. The hosts hash the equal blocks."""
 
-_DIGESTED: Final = 64 * 1024
+_MAX_BYTES_WITH_DIGEST: Final = 64 * 1024
 """Bytes of a block up to which a remote listing includes its digest. `--rate` does not limit these reads."""
 
-_LISTED_TOGETHER: Final = 200
+_STREAMS_PER_LISTING: Final = 200
 _PAUSE: Final = 0.5
 """Seconds before the second reading: a server writes a message to its file within milliseconds."""
 
-_STALLED: Final = 120.0
+_MAX_STALL_SECONDS: Final = 120.0
 """Seconds that `verify` waits for one block."""
 
 _MAX_NAMES: Final = 20
@@ -67,27 +67,38 @@ async def with_stored_copies(
     hosts: NodeHosts,
     redact: Callable[[str], str],
 ) -> list[NodeFiles]:
-    """Add the verified copies to each node. What cannot be read is missing with its reason; nothing raises."""
+    """Verify the message blocks of the chosen streams, and return each node with the results for its replicas.
+
+    `verify` chooses streams by name. A diagnosis chooses the system buckets, and streams whose index a server has
+    rebuilt. What cannot be read is missing with its reason; nothing raises.
+    """
     if not request.read_data or not nodes:
         return list(nodes)
     effort = Effort(request.verification, request.control.progress)
-    seconds = max(request.seconds, _STALLED) if effort.is_requested else request.seconds
-    stores = {each.place: _block_files(each, hosts, effort, seconds) for each in request.directories}
-    work = _Work(nodes, seen, stores, request.verification, effort, redact)
-    running = partial(_run, work, effort, seconds)
-    failure = await request.control.do("stores", "verifying messages", 0.0, running, lambda missing: missing)
-    return [replace(each, stored_copies=work.result(each, failure)) for each in nodes]
+    seconds = max(request.seconds, _MAX_STALL_SECONDS) if effort.is_requested else request.seconds
+    stores = {node.place: _block_files(node, hosts, effort, seconds) for node in request.directories}
+    verifier = _StoreVerifier(nodes, seen, stores, request.verification, effort, redact)
+    verify = partial(_run_until_stalled, verifier, effort, seconds)
+    why_unfinished = await request.control.do("stores", "verifying messages", 0.0, verify, lambda missing: missing)
+    return [replace(node, stored_copies=verifier.result(node, why_unfinished)) for node in nodes]
 
 
-async def _run(work: _Work, effort: Effort, seconds: float) -> Missing:
-    """Do the work in a thread, as long as it makes progress. Return the reason for any unfinished work."""
-    task = asyncio.create_task(run_in_thread(work.run, Deadline.after(365 * 86400.0)))
+async def _run_until_stalled(verifier: _StoreVerifier, effort: Effort, seconds: float) -> Missing:
+    """Run the verifier in a thread, until it ends or makes no progress for ``seconds``.
+
+    The result is always a timeout. It serves as the reason for those replicas that were not verified, if there are any.
+    """
+    no_deadline = Deadline.after(365 * 86400.0)
+    task = asyncio.create_task(run_in_thread(verifier.run, no_deadline))
     try:
-        # a host's own deadline ends first, and has the better reason
-        while not task.done() and (left := effort.busy_until + seconds + 1 - time.monotonic()) > 0:
-            await asyncio.wait({task}, timeout=left)
+        while not task.done():
+            # one more second, so that a host's own deadline ends first: it has the better reason
+            seconds_left = effort.busy_until + seconds + 1 - time.monotonic()
+            if seconds_left <= 0:
+                break
+            await asyncio.wait({task}, timeout=seconds_left)
         if task.done():
-            task.result()
+            task.result()  # raises the exception of the thread, if it had one
     finally:
         effort.stop()
         task.cancel()
@@ -95,6 +106,10 @@ async def _run(work: _Work, effort: Effort, seconds: float) -> Missing:
 
 
 def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: Effort, seconds: float) -> BlockFiles:
+    """Return the access to a node's message blocks, for use in the verifier's thread.
+
+    Requests to another host are passed to the event loop, which owns the connection. The thread waits for them.
+    """
     files = hosts.files(node)
     if node.host is None:
         return LocalBlocks(files)
@@ -103,22 +118,24 @@ def _block_files(node: NodeDirectory, hosts: NodeHosts, effort: Effort, seconds:
     loop = asyncio.get_running_loop()
 
     def ask(lines: Iterable[str]) -> Evidence[bytes]:
+        """Send one request to the host, and wait for its response."""
         if remote.without_shell is not None:
             return Missing.of(Reason.NOT_READ, node.place, "has no shell. Use --node with the directory of its volume")
         effort.spend("", 0)
         try:
             answer = asyncio.run_coroutine_threadsafe(remote.exchange(lines, Deadline.when_stalled(seconds)), loop)
             while concurrent.futures.wait([answer], timeout=_PAUSE).not_done:
-                effort.spend("", 0)  # the host has its own deadline
+                effort.spend("", 0)  # waiting counts as progress, because the host has its own deadline
             return Seen(answer.result(), node.place)
         except UnreachedError as error:
             return error.missing
 
-    return RemoteBlocks(ask, _DIGESTED if effort.is_requested else _SMALL + 1)
+    digest_limit = _MAX_BYTES_WITH_DIGEST if effort.is_requested else _MAX_BYTES_IN_DIAGNOSIS + 1
+    return RemoteBlocks(ask, digest_limit)
 
 
-class _Work:
-    """The copies of all chosen streams, and the result for each."""
+class _StoreVerifier:
+    """The replicas of all chosen streams, and the result of verifying each."""
 
     def __init__(
         self,
@@ -129,26 +146,33 @@ class _Work:
         effort: Effort,
         redact: Callable[[str], str],
     ) -> None:
+        """Find the replicas of the chosen streams in the ``nodes``, with the state that their servers report."""
         self._verification = verification
         self._effort = effort
         self._redact = redact
-        self._streams: dict[_Key, list[Replica]] = {}
-        self._results: dict[str, dict[_Key, StoredCopy | None]] = {each.directory: {} for each in nodes}
-        answers = [each for each in seen if isinstance(each, ServerAnswers) and each.server_name]
+        self._replicas_by_stream: dict[_Key, list[ReplicaDirectory]] = {}
+        # by node and stream; None until the replica is verified
+        self._results: dict[str, dict[_Key, StoredCopy | None]] = {node.directory: {} for node in nodes}
+        answers = [answer for answer in seen if isinstance(answer, ServerAnswers) and answer.server_name]
         self._reindexed = _reindexed_streams(nodes, answers)
-        states = {
-            (each.server_name, state.account, state.config.name): state
-            for each in answers
-            if isinstance(each.jetstream, Seen)
-            for state in each.jetstream.value.streams
-            if self._is_chosen(state.account, state.config.name)
-        }
+        states = self._reported_states(answers)
         for node in nodes:
-            if isinstance(node.store, Seen) and isinstance(node.stream_directories, Seen):
-                server = next((each.server_name for each in answers if each.directory == node.directory), None)
-                for each in node.stream_directories.value:
-                    if each.name and self._is_chosen(each.account, each.name):
-                        self._add(node, each, stores[node.directory], server, states, is_any_up=bool(answers))
+            if not isinstance(node.store, Seen) or not isinstance(node.stream_directories, Seen):
+                continue
+            server = next((answer.server_name for answer in answers if answer.directory == node.directory), None)
+            for stream in node.stream_directories.value:
+                if stream.name and self._is_chosen(stream.account, stream.name):
+                    self._add(node, stream, stores[node.directory], server, states, is_any_up=bool(answers))
+
+    def _reported_states(self, answers: Iterable[ServerAnswers]) -> dict[tuple[str | None, str, str], StreamState]:
+        """Return what the servers report of the chosen streams, by server, account and stream."""
+        states = {}
+        for answer in answers:
+            if isinstance(answer.jetstream, Seen):
+                for state in answer.jetstream.value.streams:
+                    if self._is_chosen(state.account, state.config.name):
+                        states[answer.server_name, state.account, state.config.name] = state
+        return states
 
     def _is_chosen(self, account: str, stream: str) -> bool:
         if self._verification is not None:
@@ -165,6 +189,11 @@ class _Work:
         *,
         is_any_up: bool,
     ) -> None:
+        """Schedule one replica for verification, or record why it cannot be verified.
+
+        ``server`` is the name of the node's server, or ``None`` if that did not respond. ``is_any_up`` tells whether
+        any server did. ``states`` are the reports of all servers, by server, account and stream.
+        """
         key = (directory.account, directory.name)
         store = node.store.get().path
         state = states.get((server, *key))
@@ -173,142 +202,203 @@ class _Work:
             unverified = Missing.of(Reason.ENCRYPTED)
         elif directory.config is None or directory.config.name != directory.name:
             unverified = Missing.of(Reason.NOT_READ, directory.path(store), "has no readable meta.inf of this stream")
-        elif self._verification is None and state is not None and state.stored_bytes > _SMALL:
+        elif self._verification is None and state is not None and state.stored_bytes > _MAX_BYTES_IN_DIAGNOSIS:
             unverified = _too_large(directory.name)
         else:
-            leader = states.get((state.leader, *key)) if state is not None else None
-            current = (leader.leader, *(each.name for each in leader.replicas if each.current)) if leader else ()
-            replica = Replica(
+            leader_state = states.get((state.leader, *key)) if state is not None else None
+            replica = ReplicaDirectory(
                 node.directory,
                 files,
                 f"{store}/{directory.account}/streams",
                 directory.config,
                 state,
                 is_live=isinstance(node.instance, Seen) and node.instance.value.is_running is True,
-                is_current=server in current,
+                is_current=server in _current_servers(leader_state),
                 is_left_behind=is_any_up and server is None,
             )
-            self._streams.setdefault(key, []).append(replica)
+            self._replicas_by_stream.setdefault(key, []).append(replica)
         self._results[node.directory][key] = None if unverified is None else StoredCopy(*key, unverified=unverified)
 
     def result(self, node: NodeFiles, failure: Missing) -> Evidence[StoredCopies]:
-        """Return the copies of a node. Those that were not reached have the reason ``failure``."""
-        for each in (node.stream_directories, node.store):
-            if isinstance(each, Missing):
-                return each if each.reason is not None else NOT_ASKED
+        """Return the results for the replicas of a node. Those that were not reached have the reason ``failure``."""
+        for evidence in (node.stream_directories, node.store):
+            if isinstance(evidence, Missing):
+                return evidence if evidence.reason is not None else NOT_ASKED
         results = sorted(self._results[node.directory].items())
-        copies = tuple(found or StoredCopy(*key, unverified=failure) for key, found in results)
-        listed = node.stream_directories
-        lacking = listed.lacking if isinstance(listed, Seen) else None
+        copies = tuple(result or StoredCopy(*key, unverified=failure) for key, result in results)
+        listing = node.stream_directories
+        lacking = listing.lacking if isinstance(listing, Seen) else None
         names = self._verification.names if self._verification is not None else ()
         return Seen(StoredCopies(copies, self._effort.is_requested, names), node.store.where, lacking)
 
     def run(self) -> None:
-        """Verify stream after stream."""
+        """List the blocks of all replicas, and verify one stream after the other until the effort is stopped."""
         with suppress(StoppedError):
             listings = self._listings()
-            self._effort.total = sum(map(_size, listings.values()))
+            self._effort.total = sum(map(_total_bytes, listings.values()))
+            stream_sizes = {}
+            for key, replicas in self._replicas_by_stream.items():
+                stream_sizes[key] = sum(_total_bytes(listings[replica.place, key]) for replica in replicas)
             # small streams first: they get the checksums that a diagnosis has time for
-            sizes = {key: sum(_size(listings[each.place, key]) for each in some) for key, some in self._streams.items()}
-            for key in sorted(sizes, key=sizes.__getitem__):
-                for group in _groups(self._streams[key]):
-                    self._verify(key, [(each, listings.pop((each.place, key))) for each in group])
+            for key in sorted(stream_sizes, key=stream_sizes.__getitem__):
+                for group in _comparable_groups(self._replicas_by_stream[key]):
+                    self._verify(key, [(replica, listings.pop((replica.place, key))) for replica in group])
 
     def _listings(self) -> dict[tuple[str, _Key], Listing]:
-        found: dict[tuple[str, _Key], Listing] = {}
-        every = sorted(
-            ((each, key) for key, some in self._streams.items() for each in some),
-            key=lambda each: (each[0].place, each[1]),
-        )
-        for (place, folder), same in groupby(every, lambda each: (each[0].place, each[0].folder)):
-            replicas, keys = zip(*same, strict=True)
-            for at in range(0, len(keys), _LISTED_TOGETHER):
-                some = keys[at : at + _LISTED_TOGETHER]
-                self._effort.spend(some[0][1], 0)
-                listed = replicas[0].files.listings(folder, [name for _, name in some])
-                found.update(((place, key), each) for key, each in zip(some, listed, strict=True))
-        return found
+        """List the blocks of every replica, and return the listings by node and stream.
 
-    def _verify(self, key: _Key, listed: list[tuple[Replica, Listing]]) -> None:
-        intact: set[tuple[int, int]] = set()
-        if not (readers := self._readers(key, listed)):
+        The streams of one account on one node are listed in batches, so that another host needs few requests.
+        """
+        replicas: dict[tuple[str, _Key], ReplicaDirectory] = {}
+        for key, stream_replicas in self._replicas_by_stream.items():
+            replicas.update(((replica.place, key), replica) for replica in stream_replicas)
+        keys_by_folder: dict[tuple[str, str], list[_Key]] = {}
+        for place, key in sorted(replicas):
+            keys_by_folder.setdefault((place, replicas[place, key].folder), []).append(key)
+
+        listings: dict[tuple[str, _Key], Listing] = {}
+        for (place, folder), keys in keys_by_folder.items():
+            files = replicas[place, keys[0]].files
+            for start in range(0, len(keys), _STREAMS_PER_LISTING):
+                batch = keys[start : start + _STREAMS_PER_LISTING]
+                names = [name for _, name in batch]
+                self._effort.spend(names[0], 0)
+                for key, listing in zip(batch, files.listings(folder, names), strict=True):
+                    listings[place, key] = listing
+        return listings
+
+    def _verify(self, key: _Key, listed: list[tuple[ReplicaDirectory, Listing]]) -> None:
+        """Compare the replicas of one stream, and record the result of each.
+
+        A running server changes blocks while they are read. So if the first pass finds anything, a second pass follows
+        after a pause, and only what both passes find counts.
+        """
+        _, stream = key
+        first_readers = self._readers(key, listed)
+        if not first_readers:
             return
-        first = last = Comparison(readers, self._effort, intact)
-        before = faults = first.run()
-        if any(each.damage or before[each] for each in readers):
-            self._effort.total += sum(each.size for each in readers)
-            self._effort.pause(_PAUSE)
-            again = [(each.replica, each.replica.files.listings(each.replica.folder, [key[1]])[0]) for each in readers]
-            if not (later := self._readers(key, again)):
-                return
-            last = Comparison(later, self._effort, intact, first.doubted)
-            faults = last.run()
-        earlier = {each.replica.place: each for each in readers}
-        for reader in last.readers:
-            then = earlier[reader.replica.place]
-            # a copy that grows is catching up
-            is_stuck = then.last == reader.last
-            lasting = {
-                sequence: fault
-                for sequence, fault in faults[reader].items()
-                if sequence in before[then] and (is_stuck or sequence < then.last)
-            }
-            self._results[reader.replica.place][key] = self._copy(key, last, reader, then, lasting)
+        intact_blocks: set[tuple[int, int]] = set()
+        comparison = ReplicaComparison(first_readers, self._effort, intact_blocks)
+        first_faults = comparison.run()
+        faults = first_faults
 
-    def _readers(self, key: _Key, listed: Sequence[tuple[Replica, Listing]]) -> list[Reader]:
-        """Return a reader for each copy that was listed, and note the reason for each other one."""
-        max_bytes = _SMALL
+        if any(reader.damage or first_faults[reader] for reader in first_readers):
+            self._effort.total += sum(reader.size for reader in first_readers)
+            self._effort.pause(_PAUSE)
+            relisted = []
+            for reader in first_readers:
+                [listing] = reader.replica.files.listings(reader.replica.folder, [stream])
+                relisted.append((reader.replica, listing))
+            second_readers = self._readers(key, relisted)
+            if not second_readers:
+                return
+            comparison = ReplicaComparison(second_readers, self._effort, intact_blocks, comparison.doubted)
+            faults = comparison.run()
+
+        first_by_node = {reader.replica.place: reader for reader in first_readers}
+        for reader in comparison.readers:
+            first_reader = first_by_node[reader.replica.place]
+            confirmed = _persistent_faults(faults[reader], first_faults[first_reader], reader, first_reader)
+            self._results[reader.replica.place][key] = self._summarize(key, comparison, reader, first_reader, confirmed)
+
+    def _readers(self, key: _Key, listed: Sequence[tuple[ReplicaDirectory, Listing]]) -> list[ReplicaReader]:
+        """Return a reader for each replica that can be verified, and record the reason for each other one.
+
+        A diagnosis skips large replicas. Its limit is higher if a server has rebuilt the index and a block is missing.
+        """
+        _, stream = key
+        max_bytes = _MAX_BYTES_IN_DIAGNOSIS
         if key in self._reindexed and _is_block_missing(listing for _, listing in listed):
             max_bytes = _MAX_BYTES_WITH_MISSING_BLOCK
         readers = []
         for replica, listing in listed:
             if isinstance(listing, Missing):
                 self._results[replica.place][key] = StoredCopy(*key, unverified=listing)
-            elif self._verification is None and _size(listing) > max_bytes:
-                self._results[replica.place][key] = StoredCopy(*key, unverified=_too_large(key[1]))
+            elif self._verification is None and _total_bytes(listing) > max_bytes:
+                self._results[replica.place][key] = StoredCopy(*key, unverified=_too_large(stream))
             else:
-                readers.append(Reader(replica, listing.value))
+                readers.append(ReplicaReader(replica, listing.value))
         return readers
 
-    def _copy(
-        self, key: _Key, comparison: Comparison, reader: Reader, then: Reader, faults: Mapping[int, Fault]
+    def _summarize(
+        self,
+        key: _Key,
+        comparison: ReplicaComparison,
+        reader: ReplicaReader,
+        first_reader: ReplicaReader,
+        faults: Mapping[int, MessageFault],
     ) -> StoredCopy:
-        """Return the result for one replica, with the damage that the second pass confirmed."""
-        # a diagnosis may have had time for the checksums only in the second reading
-        is_new = then.is_unconfirmed and bool(faults)
-        seen_before = set(then.damage)
-        damage = tuple(each for each in reader.damage if is_new or each in seen_before)
-        sequences = faults.keys() | (reader.lost if damage else ())
-        subjects = [each.subject for each in faults.values()] or (reader.subjects if damage else [])
-        names = names_of(key[1], subjects, comparison.descriptions)
-        compared = sum(each.failure is None for each in comparison.readers if each is not reader)
+        """Return the result for one replica: its confirmed damage, the affected messages, and why it is incomplete.
+
+        ``first_reader`` made the first pass over the replica, and ``reader`` the last. ``faults`` are the messages, by
+        sequence, in which it differs from the other replicas.
+        """
+        _, stream = key
+        # a diagnosis may have had time for the checksums only in the second pass
+        was_unchecked_at_first = first_reader.is_unconfirmed and bool(faults)
+        first_damage = set(first_reader.damage)
+        damage = tuple(place for place in reader.damage if was_unchecked_at_first or place in first_damage)
+
+        sequences = set(faults)
+        subjects = [fault.subject for fault in faults.values()]
+        if damage:
+            sequences.update(reader.lost)
+            subjects = subjects or reader.subjects
+        names = names_of(stream, subjects, comparison.descriptions)
+        shown_names = tuple(map(self._redact, names[:_MAX_NAMES]))
+        affected = Affected(
+            len(sequences), min(sequences, default=0), max(sequences, default=0), shown_names, len(names)
+        )
+
+        compared_count = sum(other.failure is None for other in comparison.readers if other is not reader)
         unverified = reader.failure
-        if reader.is_unconfirmed and not compared:
-            unverified = unverified or _too_large(key[1])
+        if reader.is_unconfirmed and not compared_count:
+            # neither checksums nor another replica have confirmed its blocks
+            unverified = unverified or _too_large(stream)
         if not comparison.is_complete and not faults:
-            unverified = unverified or Missing.of(Reason.CHANGING, key[1])
+            unverified = unverified or Missing.of(Reason.CHANGING, stream)
         return StoredCopy(
             *key,
             size=reader.size,
             unchecked=reader.unchecked,
-            compared=compared,
+            compared=compared_count,
             damage=damage[:_MAX_DAMAGE],
-            affected=Affected(
-                len(sequences),
-                min(sequences, default=0),
-                max(sequences, default=0),
-                tuple(map(self._redact, names[:_MAX_NAMES])),
-                len(names),
-            ),
-            is_contested=not damage and any(each.is_contested for each in faults.values()),
+            affected=affected,
+            is_contested=not damage and any(fault.is_contested for fault in faults.values()),
             unverified=unverified,
         )
 
 
-def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:
-    """Return the replicated streams whose index a running server may have rebuilt: its log names no account.
+def _current_servers(leader_state: StreamState | None) -> tuple[str, ...]:
+    """Return the leader of a stream and the followers that it reports as current; empty without its report."""
+    if leader_state is None:
+        return ()
+    return leader_state.leader, *(follower.name for follower in leader_state.replicas if follower.current)
 
-    Skip servers that report their replicas, because JS016 compares these.
+
+def _persistent_faults(
+    faults: Mapping[int, MessageFault],
+    earlier_faults: Container[int],
+    reader: ReplicaReader,
+    earlier_reader: ReplicaReader,
+) -> dict[int, MessageFault]:
+    """Return those ``faults`` of a replica, by sequence, that the earlier pass has found too.
+
+    A replica that has grown between the passes is catching up, so only faults before its earlier end count.
+    """
+    is_stuck = earlier_reader.last == reader.last
+    return {
+        sequence: fault
+        for sequence, fault in faults.items()
+        if sequence in earlier_faults and (is_stuck or sequence < earlier_reader.last)
+    }
+
+
+def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:
+    """Return the replicated streams whose index a running server has rebuilt, according to its log.
+
+    The log names no account, so every stream of that name counts. Servers that report their replicas are skipped,
+    because the check JS016 compares those.
     """
     unreported = {server.directory for server in answers if not isinstance(server.jetstream, Seen)}
     keys: set[_Key] = set()
@@ -327,26 +417,33 @@ def _is_block_missing(listings: Iterable[Listing]) -> bool:
 
     That is only a reason to compare the messages: replicas can number their blocks differently.
     """
-    replicas = [{block.number for block in listing.value} for listing in listings if isinstance(listing, Seen)]
-    holders = Counter(number for numbers in replicas for number in numbers)
-    last_shared = max((number for number, count in holders.items() if count == len(replicas)), default=0)
-    return any(number < last_shared and count == len(replicas) - 1 for number, count in holders.items())
+    replica_count = 0
+    replicas_by_number: Counter[int] = Counter()
+    for listing in listings:
+        if isinstance(listing, Seen):
+            replica_count += 1
+            replicas_by_number.update({block.number for block in listing.value})
+    last_shared = max((number for number, count in replicas_by_number.items() if count == replica_count), default=0)
+    return any(number < last_shared and count == replica_count - 1 for number, count in replicas_by_number.items())
 
 
-def _groups(replicas: list[Replica]) -> Iterator[list[Replica]]:
+def _comparable_groups(replicas: list[ReplicaDirectory]) -> Iterator[list[ReplicaDirectory]]:
     """Yield groups of replicas that must have the same messages. A replica outside Raft forms a separate group."""
-    together = []
-    for each in replicas:
-        if each.config.num_replicas == 1 or (each.state is not None and not each.state.raft_group):
-            yield [each]
+    raft_replicas = []
+    for replica in replicas:
+        is_outside_raft = replica.config.num_replicas == 1 or (
+            replica.state is not None and not replica.state.raft_group
+        )
+        if is_outside_raft:
+            yield [replica]
         else:
-            together.append(each)
-    if together:
-        yield together
+            raft_replicas.append(replica)
+    if raft_replicas:
+        yield raft_replicas
 
 
-def _size(listing: Listing) -> int:
-    return sum(each.size for each in listing.value) if isinstance(listing, Seen) else 0
+def _total_bytes(listing: Listing) -> int:
+    return sum(block.size for block in listing.value) if isinstance(listing, Seen) else 0
 
 
 def _too_large(stream: str) -> Missing:
