@@ -27,16 +27,17 @@ _NO_LIMIT: Final = 2**60
 
 
 def groups_of(text: str) -> Iterator[str]:
-    """Yield the cgroups that may limit a process, as ``/proc/PID/cgroup`` names them.
+    """Yield the cgroups that may limit a process, as paths below /sys/fs/cgroup, from its ``/proc/PID/cgroup``.
 
-    In a container, the last three are its own group: the path in that file may be the one on the host.
+    Those of cgroup v1 come first, then that of v2 with all its parents, and last the roots of the hierarchies. In a
+    container, the roots are its own group: the path in that file may be the one on the host.
     """
-    lines = [line.split(":", 2) for line in text.splitlines() if line.count(":") > 1]
+    entries = [line.split(":", 2) for line in text.splitlines() if line.count(":") > 1]
     for controller in ("cpu", "memory"):
-        yield from (f"{controller}{path}" for _, names, path in lines if controller in names.split(","))
-    for number, _, path in lines:
-        if number == "0":
-            # hybrid hierarchy, in which the other controllers use cgroup v1
+        yield from (f"{controller}{path}" for _, controllers, path in entries if controller in controllers.split(","))
+    for hierarchy, _, path in entries:
+        if hierarchy == "0":  # cgroup v2
+            # its place in a hybrid hierarchy, in which the other controllers use cgroup v1
             yield f"unified{path}"
             parts = path.strip("/").split("/")
             yield from ("/".join(parts[:end]) for end in range(len(parts), 0, -1))
@@ -45,15 +46,16 @@ def groups_of(text: str) -> Iterator[str]:
 
 def limits_of(lines: Iterable[str]) -> tuple[CpuThrottling, MemoryUse]:
     """Return the CPU limit that stopped the process most often, and the memory limit that is closest."""
-    cpu = [CpuThrottling(0, 0)]
-    memory = [MemoryUse(0, 0)]
-    for found in _figures(lines).values():
-        cpu.append(CpuThrottling(found.get("nr_periods", 0), found.get("nr_throttled", 0)))
-        limit = found.get("memory.max", found.get("hierarchical_memory_limit", _NO_LIMIT))
+    throttlings = [CpuThrottling(0, 0)]
+    memory_uses = [MemoryUse(0, 0)]
+    for figures in _figures(lines).values():
+        throttlings.append(CpuThrottling(figures.get("nr_periods", 0), figures.get("nr_throttled", 0)))
+        is_v2 = "memory.max" in figures
+        limit = figures["memory.max"] if is_v2 else figures.get("hierarchical_memory_limit", _NO_LIMIT)
         if 0 < limit < _NO_LIMIT:
-            kinds = ("anon", "shmem") if "memory.max" in found else ("total_rss", "total_shmem")
-            memory.append(MemoryUse(sum(found.get(each, 0) for each in kinds), limit))
-    return max(cpu, key=lambda each: each.throttled), max(memory, key=lambda each: each.percent)
+            usage_keys = ("anon", "shmem") if is_v2 else ("total_rss", "total_shmem")
+            memory_uses.append(MemoryUse(sum(figures.get(key, 0) for key in usage_keys), limit))
+    return max(throttlings, key=lambda cpu: cpu.throttled), max(memory_uses, key=lambda memory: memory.percent)
 
 
 def disk_percent_of(lines: Iterable[str]) -> float:
@@ -61,13 +63,13 @@ def disk_percent_of(lines: Iterable[str]) -> float:
 
     It is the smaller of the averages over 10 and 60 seconds, so that waits which have ended do not count.
     """
-    found = next(filter(None, map(_PRESSURE.fullmatch, lines)), None)
-    return min(float(found[1]), float(found[2])) if found else 0.0
+    averages = next(filter(None, map(_PRESSURE.fullmatch, lines)), None)
+    return min(float(averages[1]), float(averages[2])) if averages else 0.0
 
 
 def _figures(lines: Iterable[str]) -> dict[str, dict[str, int]]:
     """Return the values of each cgroup by key. For a file with a single value, the key is the file name."""
-    found: dict[str, dict[str, int]] = {}
+    figures: dict[str, dict[str, int]] = {}
     for match in filter(None, map(_FIGURE.fullmatch, lines)):
-        found.setdefault(match["group"], {})[match["name"] or match["file"]] = int(match["value"])
-    return found
+        figures.setdefault(match["group"], {})[match["name"] or match["file"]] = int(match["value"])
+    return figures

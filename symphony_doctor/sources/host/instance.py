@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
+from itertools import chain
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -31,33 +32,44 @@ class _Claim(IntEnum):
 
 
 def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
-    """Return the unit and the process of a node that is not in a container; ``None`` if it has neither."""
-    sees_all = machine.sees_all_processes()
-    unit, own = _service_of(node, machine)
-    if unit is None and not own:
+    """Return the unit and the process of a node that is not in a container; ``None`` if it has neither.
+
+    Without a process, the node counts as stopped only if the doctor would surely see one. Otherwise that is unknown.
+    """
+    sees_all_processes = machine.sees_all_processes()
+    unit, processes = _service_of(node, machine)
+    if unit is None and not processes:
         return None
-    is_stopped = unit is not None and sees_all and _has_no_process(unit, node, machine)
-    start = unit_start_of(node, unit, own, machine) if unit is not None else None
-    if unit is not None and start is not None and _unit_claim(unit, node, machine) is _Claim.OTHER:
-        start = replace(start, starts_other_node=True)
-    working = _working_directory(own, machine) or (unit.working_directory if unit is not None else "")
-    if start is not None and working in start.absent_paths and start.data_directories:
-        working = start.data_directories[0]  # the unit is wrong, and the node has not lost its data
+    is_surely_stopped = unit is not None and sees_all_processes and _has_no_process(unit, node, machine)
+    is_running = None
+    if processes or is_surely_stopped:
+        is_running = bool(processes)
+
+    start = None
+    if unit is not None:
+        start = unit_start_of(node, unit, processes, machine)
+        if start is not None and _unit_claim(unit, node, machine) is _Claim.OTHER:
+            start = replace(start, starts_other_node=True)
+    directory_of_unit = unit.working_directory if unit is not None else ""
+    working_directory = _working_directory(processes, machine) or directory_of_unit
+    if start is not None and working_directory in start.absent_paths and start.data_directories:
+        working_directory = start.data_directories[0]  # the unit is wrong, and the node has not lost its data
     return Instance(
-        unit=unit.name if unit is not None else _unit_in_cgroups(own, machine),
-        working_directory=working,
-        is_running=True if own else False if is_stopped else None,
-        has_own_network=any(map(machine.has_own_network, own)),
-        started_at=latest_start(process.started_at for process in own),
-        user=_user_of(unit, own, machine),
+        unit=unit.name if unit is not None else _unit_in_cgroups(processes, machine),
+        working_directory=working_directory,
+        is_running=is_running,
+        has_own_network=any(map(machine.has_own_network, processes)),
+        started_at=latest_start(process.started_at for process in processes),
+        user=_user_of(unit, processes, machine),
         start=start,
-        overrides=overrides_in(process.words for process in own),
+        overrides=overrides_in(process.words for process in processes),
     )
 
 
 def servers_of(node: NodeDirectory, machine: Machine) -> list[Process]:
     """Return the processes of a node. Those of a container are found from its host, too."""
-    return _service_of(node, machine)[1]
+    _, processes = _service_of(node, machine)
+    return processes
 
 
 def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
@@ -66,23 +78,27 @@ def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
     Each comes from the running process, else from the unit or the container. The doctor's own are never used.
     A unit that was edited since the start comes first: nats.config is read as the next start will read it.
     """
-    unit, own = _service_of(node, machine)
+    unit, processes = _service_of(node, machine)
     if node.container is not None:
         declared = node.container.environment
     elif unit is not None:
         declared = unit.environment
     else:
-        declared = _agreed([candidate.environment for candidate in _unit_claims(node, machine).values()])
-    running = _agreed([machine.variables(process) for process in own])
-    start = unit_start_of(node, unit, own, machine) if unit is not None else None
+        declared = _merge_environments(
+            [candidate.environment for candidate in _candidate_units(node, machine).values()]
+        )
+    running = _merge_environments([machine.variables(process) for process in processes])
+    start = unit_start_of(node, unit, processes, machine) if unit is not None else None
     if start is not None and start.is_edited:
+        # the unit's values win, except those with %: only the process has the expansion of such a specifier of systemd
         running = {name: value for name, value in running.items() if name not in declared or "%" in declared[name]}
     return {**declared, **running}
 
 
 def overrides_in(command_lines: Iterable[Sequence[str]]) -> tuple[Override, ...]:
     """Return the options of a node's processes that replace settings of nats.config."""
-    return tuple(Override(*option) for words in command_lines for option in overriding_options(words))
+    options = chain.from_iterable(map(overriding_options, command_lines))
+    return tuple(Override(*option) for option in options)
 
 
 def latest_start(starts: Iterable[float | None]) -> float | None:
@@ -105,36 +121,58 @@ def has_configuration(directory: Path, machine: Machine) -> bool:
 
 
 def _service_of(node: NodeDirectory, machine: Machine) -> tuple[SymphonyUnit | None, list[Process]]:
+    """Return the unit that starts a node, if there is one, and the node's processes."""
     claims = [(process, _process_claim(process, node, machine)) for process in machine.processes()]
-    running = {process.unit for process, claim in claims if claim >= _Claim.ASSUMED}
-    unit = _unit_of(node, machine, running) if node.container is None else None
-    # the process of a unit need not name its directory, and another user cannot see where it works
-    least = {unit.name: _Claim.UNKNOWN} if unit is not None else {}
-    return unit, [process for process, claim in claims if claim >= least.get(process.unit, _Claim.ASSUMED)]
+    running_units = {process.unit for process, claim in claims if claim >= _Claim.ASSUMED}
+    unit = _unit_of(node, machine, running_units) if node.container is None else None
+    processes = []
+    for process, claim in claims:
+        # the process of a unit need not name its directory, and another user cannot see where it works
+        is_in_unit = unit is not None and process.unit == unit.name
+        required_claim = _Claim.UNKNOWN if is_in_unit else _Claim.ASSUMED
+        if claim >= required_claim:
+            processes.append(process)
+    return unit, processes
 
 
-def _unit_of(node: NodeDirectory, machine: Machine, running: set[str]) -> SymphonyUnit | None:
-    """Return the unit that starts a node. Others may name its directory too, such as one that it has replaced."""
+def _unit_of(node: NodeDirectory, machine: Machine, running_units: set[str]) -> SymphonyUnit | None:
+    """Return the unit that starts a node; ``None`` if there is none, or if two are equally likely.
+
+    Other units may name its directory too, such as one that it has replaced. So they are ranked, first by whether
+    they are among the ``running_units``.
+    """
 
     def rank(unit: SymphonyUnit) -> tuple[int, ...]:
-        is_usual = unit.name == "symphony"
+        """Return the criteria for a unit, the most important first. Greater is more likely."""
+        has_usual_name = unit.name == "symphony"
         claim = _unit_claim(unit, node, machine)
-        return unit.name in running, not unit.is_masked, unit.is_enabled, is_usual, claim, unit.program == "symphony"
+        return (
+            unit.name in running_units,
+            not unit.is_masked,
+            unit.is_enabled,
+            has_usual_name,
+            claim,
+            unit.program == "symphony",
+        )
 
-    ranked = sorted(_unit_claims(node, machine).values(), key=rank, reverse=True)
+    ranked = sorted(_candidate_units(node, machine).values(), key=rank, reverse=True)
     is_ambiguous = len(ranked) > 1 and rank(ranked[0]) == rank(ranked[1])
     return ranked[0] if ranked and not is_ambiguous else None
 
 
-def _unit_claims(node: NodeDirectory, machine: Machine) -> dict[str, SymphonyUnit]:
+def _candidate_units(node: NodeDirectory, machine: Machine) -> dict[str, SymphonyUnit]:
     """Return the units that may start a node, by name."""
     services = [unit for unit in machine.remembered(units) if not unit.is_job]
     claiming = {unit.name: unit for unit in services if _unit_claim(unit, node, machine) >= _Claim.ASSUMED}
-    return claiming or {unit.name: unit for unit in services if _has_lost_node(unit, node, machine)}
+    return claiming or {unit.name: unit for unit in services if _is_misconfigured_unit_of(unit, node, machine)}
 
 
-def _has_lost_node(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
-    """Tell whether a unit is that of a node, although a mistake in its command leads to no or another configuration."""
+def _is_misconfigured_unit_of(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
+    """Tell whether a unit is that of a node, although a mistake in its command leads to no or another configuration.
+
+    If the node still runs under a service, that service decides. Otherwise, a unit that leads to no configuration
+    belongs to a node in a usual directory, provided that the unit's working directory has the data of a node.
+    """
     leads_nowhere = _unit_claim(unit, node, machine) is _Claim.UNKNOWN
     if not leads_nowhere and not is_server(unit.program):
         return False  # a wrapper can start several nodes
@@ -142,43 +180,58 @@ def _has_lost_node(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) ->
     units_of_node = {process.unit for process in supervised if _process_claim(process, node, machine) is _Claim.NAMED}
     if units_of_node or not leads_nowhere:
         return unit.name in units_of_node
+
     is_usual = node.directory in map(machine.at, USUAL_DIRECTORIES)
     # nodes on one host have directories such as /etc/symphony/node2 and /var/lib/symphony/node2
     has_same_name = node.directory.name == Path(unit.working_directory).name
-    is_beside_usual = has_same_name and node.directory.parent in map(machine.at, USUAL_DIRECTORIES)
-    is_installed = (is_usual or is_beside_usual) and has_configuration(node.directory, machine)
+    is_below_usual = has_same_name and node.directory.parent in map(machine.at, USUAL_DIRECTORIES)
+    is_installed = (is_usual or is_below_usual) and has_configuration(node.directory, machine)
     return is_installed and bool(unit.working_directory) and has_data(machine.at(unit.working_directory), machine.files)
 
 
 def _unit_claim(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> _Claim:
     named = [machine.at(directory) for directory, _ in unit.directories]
     assumed = list(map(machine.at, USUAL_DIRECTORIES)) if unit.may_use_common_directory else []
-    return _claim(named, assumed, node, machine)
+    return _judge_directories(named, assumed, node, machine)
 
 
 def _process_claim(process: Process, node: NodeDirectory, machine: Machine) -> _Claim:
+    """Judge by its arguments and its working directory whether a process belongs to a node."""
     named = [directory for directory, _ in directories_of(process)]
     if process.working_directory:
         assumed = USUAL_DIRECTORIES if process.program == "symphony" else ()
-        return _claim(list(map(process.sees, named)), list(map(process.sees, assumed)), node, machine)
+        return _judge_directories(list(map(process.sees, named)), list(map(process.sees, assumed)), node, machine)
     # of another user's process only the arguments are known, and a container has other paths than its host
-    return _claim(list(map(machine.at, named)), [], node, machine) if node.container is None else _Claim.UNKNOWN
+    return (
+        _judge_directories(list(map(machine.at, named)), [], node, machine)
+        if node.container is None
+        else _Claim.UNKNOWN
+    )
 
 
-def _claim(named: Sequence[Path], assumed: Sequence[Path], node: NodeDirectory, machine: Machine) -> _Claim:
-    """Judge by the first directory with a configuration. If none has one, the node may have lost its files."""
-    configured = [directory for directory in (*named, *assumed) if has_configuration(directory, machine)]
+def _judge_directories(named: Sequence[Path], assumed: Sequence[Path], node: NodeDirectory, machine: Machine) -> _Claim:
+    """Judge whether the directories of a unit or a process lead to a node.
+
+    ``named`` are those in its command, and ``assumed`` those that its program may have built in. The first one with a
+    configuration decides. If none has one, the node may have lost its files, so the directory alone counts.
+    """
+    directories = (*named, *assumed)
+    with_configuration = [directory for directory in directories if has_configuration(directory, machine)]
     # containers can share a directory, and have their own nats.config mounted into it
-    comparable = (*named, *assumed) if node.mounted_config is None else ()
-    own = [directory for directory in comparable if machine.is_same(directory, node.directory)]
-    is_named_configured = bool(configured) and configured[0] in named
-    if not is_named_configured and node.container is None and any(directory in named for directory in own):
+    comparable = directories if node.mounted_config is None else ()
+    same_as_node = [directory for directory in comparable if machine.is_same(directory, node.directory)]
+    deciding = with_configuration[0] if with_configuration else None
+    is_deciding_named = deciding in named
+    is_on_host = node.container is None
+
+    names_node = any(directory in named for directory in same_as_node)
+    if names_node and is_on_host and not is_deciding_named:
         return _Claim.NAMED
-    if not configured:
-        return _Claim.ASSUMED if own and node.container is None else _Claim.UNKNOWN
-    if configured[0] in own or machine.is_same(configured[0] / "nats.config", node.nats_config):
-        return _Claim.NAMED if is_named_configured else _Claim.ASSUMED
-    return _Claim.OTHER if is_named_configured else _Claim.UNKNOWN
+    if deciding is None:
+        return _Claim.ASSUMED if same_as_node and is_on_host else _Claim.UNKNOWN
+    if deciding in same_as_node or machine.is_same(deciding / "nats.config", node.nats_config):
+        return _Claim.NAMED if is_deciding_named else _Claim.ASSUMED
+    return _Claim.OTHER if is_deciding_named else _Claim.UNKNOWN
 
 
 def _has_no_process(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
@@ -192,17 +245,19 @@ def _has_no_process(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -
 
 def _unit_in_cgroups(processes: Iterable[Process], machine: Machine) -> str:
     """Return the unit of Symphony that processes belong to, such as one of ``systemd-run``."""
-    known = {unit.name for unit in machine.remembered(units)}
-    return next((process.unit for process in processes if process.unit in known or SYMPHONY.search(process.unit)), "")
+    unit_names = {unit.name for unit in machine.remembered(units)}
+    return next(
+        (process.unit for process in processes if process.unit in unit_names or SYMPHONY.search(process.unit)), ""
+    )
 
 
 def _working_directory(processes: Iterable[Process], machine: Machine) -> str:
     """Return the directory in which all of some processes work; empty if it is unknown or inside a container."""
-    directories = {
-        directory
-        for process in processes
-        if (directory := process.working_directory) and machine.is_same(process.sees(directory), machine.at(directory))
-    }
+    directories = set()
+    for process in processes:
+        directory = process.working_directory
+        if directory and machine.is_same(process.sees(directory), machine.at(directory)):
+            directories.add(directory)
     return directories.pop() if len(directories) == 1 else ""
 
 
@@ -217,7 +272,7 @@ def _user_of(unit: SymphonyUnit | None, processes: Iterable[Process], machine: M
     return users.pop() if len(users) == 1 else None
 
 
-def _agreed(environments: Sequence[Mapping[str, str]]) -> dict[str, str]:
+def _merge_environments(environments: Sequence[Mapping[str, str]]) -> dict[str, str]:
     """Join environments that may be the node's. A variable that differs between them is unknown."""
     joined: dict[str, str] = {}
     differing: set[str] = set()

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_LIMIT: Final = 1024 * 1024
+_MAX_FILE_BYTES: Final = 1024 * 1024
 _MAX_ENTRIES: Final = 200_000
 
 
@@ -81,14 +81,15 @@ class Machine(ABC):
 
     def variables(self, process: Process) -> dict[str, str]:
         """Return the variables of a process by name."""
-        return dict(word.partition("=")[::2] for word in self.environment(process) if "=" in word)
+        assignments = (entry.partition("=") for entry in self.environment(process))
+        return {name: value for name, separator, value in assignments if separator}
 
     @abstractmethod
     def unit_candidates(self, folder: Path) -> Iterable[str]:
         """Return the entries of a unit directory that are worth reading: at least those that mention Symphony."""
 
     @abstractmethod
-    def is_same(self, one: Path, other: Path) -> bool:
+    def is_same(self, path: Path, other: Path) -> bool:
         """Tell whether two paths lead to the same file or directory."""
 
     def has_own_network(self, process: Process) -> bool:  # noqa: ARG002 - optional
@@ -118,16 +119,16 @@ class LocalMachine(Machine):
 
     def environment(self, process: Process) -> list[str]:
         """Return the variables of a process as ``NAME=VALUE``."""
-        return _words_in(process.folder / "environ")
+        return _strings_in(process.folder / "environ")
 
     def unit_candidates(self, folder: Path) -> Iterable[str]:
         """Return all entries: to read a local file costs no more than to search it."""
         return _names_in(folder)
 
-    def is_same(self, one: Path, other: Path) -> bool:
+    def is_same(self, path: Path, other: Path) -> bool:
         """Tell whether two paths lead to the same file or directory."""
         try:
-            return one == other or one.samefile(other)
+            return path == other or path.samefile(other)
         except (OSError, ValueError):
             return False
 
@@ -181,11 +182,11 @@ class RemoteMachine(Machine):
         """Return the entries that mention Symphony. The host searches them, because it has hundreds."""
         return self._remote.unit_files(folder)
 
-    def is_same(self, one: Path, other: Path) -> bool:
+    def is_same(self, path: Path, other: Path) -> bool:
         """Tell whether two paths lead to the same file or directory."""
-        if one == other:
+        if path == other:
             return True
-        first = self._remote.identity(one)
+        first = self._remote.identity(path)
         second = self._remote.identity(other)
         return bool(first) and first == second
 
@@ -195,9 +196,10 @@ def _local_processes(machine: Machine) -> tuple[Process, ...]:
 
 
 def _read_processes(proc: Path) -> Iterator[Process]:
+    """Yield the processes of Symphony and nats-server in /proc, ordered by PID."""
     for number in sorted(filter(str.isdecimal, _names_in(proc)), key=int):
         # a string is cheaper than a Path, and there may be thousands of processes
-        words = _words_in(f"{proc}/{number}/cmdline")
+        words = _strings_in(f"{proc}/{number}/cmdline")
         if not is_server(program_of(words)):
             continue
         folder = proc / number
@@ -211,11 +213,11 @@ def _names_in(folder: Path) -> tuple[str, ...]:
     return names.value if isinstance(names, Seen) else ()
 
 
-def _words_in(file: Path | str) -> list[str]:
+def _strings_in(file: Path | str) -> list[str]:
     """Return the NUL-separated strings in a file of /proc; none if it is empty or unreadable."""
     text = _text(file)
     return text.rstrip("\0").split("\0") if text else []
 
 
 def _text(file: Path | str) -> str:
-    return text_of(read_file(file, _LIMIT))
+    return text_of(read_file(file, _MAX_FILE_BYTES))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -25,10 +26,10 @@ WAIT: Final = 2.0
 """Shortest wait for a disk that counts, in seconds."""
 
 _MAX_THREADS: Final = 10_000
-_LIMIT: Final = 64 * 1024
+_MAX_FILE_BYTES: Final = 64 * 1024
 _GROUPS: Final = Path("sys/fs/cgroup")
 _SWITCHES: Final = lazy_pattern(r"^voluntary_ctxt_switches:\s*(\d+)$", re.MULTILINE)
-_WAITS: Final = "\nState:\tD"
+_IN_DISK_WAIT: Final = "\nState:\tD"
 _FROZEN: Final = ("refrigerator", "freez")
 """Wait channels (wchan) of a paused container. Its threads are in state D too, but do not wait for a disk."""
 
@@ -53,19 +54,24 @@ def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dic
 
     If a thread is waiting for a disk, this sleeps ``WAIT`` seconds and samples again.
     """
-    own: dict[str, list[Path]] = {}
+    processes_by_node: dict[str, list[Path]] = {}
     for node in nodes:
-        own[node.place] = [server.folder for server in servers_of(node, machine)] if node.host is None else []
-    before = {process: _waiting(process) for processes in own.values() for process in processes}
+        servers = servers_of(node, machine) if node.host is None else []
+        processes_by_node[node.place] = [server.folder for server in servers]
+
+    before = {process: _waiting_threads(process) for process in chain.from_iterable(processes_by_node.values())}
     if any(before.values()):
         time.sleep(WAIT)
-    after = {process: _waiting(process) if found else {} for process, found in before.items()}
-    return {
-        place: _pressure(_joined(processes, before, after), _cgroup_lines(processes, machine.at(_GROUPS)))
-        if processes
-        else unknown_pressure(NO_PROCESS)
-        for place, processes in own.items()
-    }
+    after = {process: _waiting_threads(process) if threads else {} for process, threads in before.items()}
+
+    pressures = {}
+    for place, processes in processes_by_node.items():
+        if processes:
+            disk_waits = _count_disk_waits(processes, before, after)
+            pressures[place] = _pressure(disk_waits, _cgroup_lines(processes, machine.at(_GROUPS)))
+        else:
+            pressures[place] = unknown_pressure(NO_PROCESS)
+    return pressures
 
 
 def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collection[int] = ()) -> ProcessPressure:
@@ -78,48 +84,55 @@ def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collect
     if isinstance(report, Missing):
         return unknown_pressure(report)
     reported = script.server_processes(report.value)
-    own = [process for process in reported if process.number in known] or processes_of(node, reported)
-    if not own:
+    servers = [process for process in reported if process.number in known] or processes_of(node, reported)
+    if not servers:
         return unknown_pressure(NO_PROCESS)
-    waiting = sum(each.waiting for each in own)
-    threads = sum(each.threads for each in own)
+    waiting = sum(server.waiting for server in servers)
+    threads = sum(server.threads for server in servers)
     return _pressure(
-        Seen(DiskWaits(waiting, threads, WAIT), f"/proc/{own[0].number}/task"),
-        {f"/proc/{each.number}/cgroup": each.cgroup_lines for each in own},
+        Seen(DiskWaits(waiting, threads, WAIT), f"/proc/{servers[0].number}/task"),
+        {f"/proc/{server.number}/cgroup": server.cgroup_lines for server in servers},
     )
 
 
 def _pressure(disk: Seen[DiskWaits], lines: Mapping[str, Sequence[str]]) -> ProcessPressure:
     """Combine the disk waits with the cgroup ``lines`` of each process. The highest value of each kind counts."""
-    found = [(where, *limits_of(each)) for where, each in lines.items()]
-    percent = max(map(disk_percent_of, lines.values()))
+    throttlings = []
+    memory_uses = []
+    for where, lines_of_process in lines.items():
+        cpu, memory = limits_of(lines_of_process)
+        throttlings.append(Seen(cpu, where))
+        memory_uses.append(Seen(memory, where))
+    disk_percent = max(map(disk_percent_of, lines.values()))
     return ProcessPressure(
-        Seen(replace(disk.value, percent=percent), disk.where),
-        max((Seen(cpu, where) for where, cpu, _ in found), key=lambda each: each.value.throttled),
-        max((Seen(memory, where) for where, _, memory in found), key=lambda each: each.value.percent),
+        Seen(replace(disk.value, percent=disk_percent), disk.where),
+        max(throttlings, key=lambda seen: seen.value.throttled),
+        max(memory_uses, key=lambda seen: seen.value.percent),
     )
 
 
-def _joined(
+def _count_disk_waits(
     processes: list[Path], before: Mapping[Path, Mapping[str, str]], after: Mapping[Path, Mapping[str, str]]
 ) -> Seen[DiskWaits]:
-    # an unchanged count of context switches shows that the thread never woke up
-    waiting = sum(
-        before[process].get(thread) == count for process in processes for thread, count in after[process].items()
-    )
-    return Seen(DiskWaits(waiting, sum(len(_threads(each)) for each in processes), WAIT), f"{processes[0]}/task")
+    """Count the threads that have waited for a disk from the sample ``before`` until the sample ``after``."""
+    waiting = 0
+    for process in processes:
+        # an unchanged count of context switches shows that the thread never woke up
+        waiting += sum(before[process].get(thread) == switches for thread, switches in after[process].items())
+    threads = sum(len(_threads(process)) for process in processes)
+    return Seen(DiskWaits(waiting, threads, WAIT), f"{processes[0]}/task")
 
 
-def _waiting(process: Path) -> dict[str, str]:
+def _waiting_threads(process: Path) -> dict[str, str]:
     """Return the threads that wait for a disk, each with its count of voluntary context switches."""
-    found = {}
+    waiting = {}
     for thread in _threads(process):
         status = _text(f"{process}/task/{thread}/status")
-        if _WAITS in status and (switches := _SWITCHES.search(status)):
-            place = _text(f"{process}/task/{thread}/wchan")
-            if not any(each in place for each in _FROZEN):
-                found[thread] = switches[1]
-    return found
+        if _IN_DISK_WAIT in status and (switches := _SWITCHES.search(status)):
+            wait_channel = _text(f"{process}/task/{thread}/wchan")
+            if not any(name in wait_channel for name in _FROZEN):
+                waiting[thread] = switches[1]
+    return waiting
 
 
 def _threads(process: Path) -> tuple[str, ...]:
@@ -129,17 +142,17 @@ def _threads(process: Path) -> tuple[str, ...]:
 
 def _cgroup_lines(processes: Iterable[Path], groups: Path) -> dict[str, list[str]]:
     """Return the lines of the cgroups of each process, as grep writes them on another host."""
-    return {
-        f"{process}/cgroup": [
-            f"{group}/{file}:{line}"
-            for group in dict.fromkeys(groups_of(_text(f"{process}/cgroup")))
-            for file in (*FILES, PRESSURE)
-            if file != PRESSURE or (groups / group / NOT_IN_ROOT).exists()
-            for line in _text(f"{groups}/{group}/{file}").splitlines()
-        ]
-        for process in processes
-    }
+    return {f"{process}/cgroup": list(_lines_of_process(process, groups)) for process in processes}
+
+
+def _lines_of_process(process: Path, groups: Path) -> Iterator[str]:
+    """Yield each line in the files of a process's cgroups, as ``GROUP/FILE:LINE``."""
+    for group in dict.fromkeys(groups_of(_text(f"{process}/cgroup"))):
+        for file in (*FILES, PRESSURE):
+            if file == PRESSURE and not (groups / group / NOT_IN_ROOT).exists():
+                continue  # the pressure of the root cgroup counts all processes of the machine
+            yield from (f"{group}/{file}:{line}" for line in _text(f"{groups}/{group}/{file}").splitlines())
 
 
 def _text(file: str) -> str:
-    return text_of(read_file(file, _LIMIT))
+    return text_of(read_file(file, _MAX_FILE_BYTES))

@@ -14,30 +14,38 @@ from symphony_doctor.model.load_balancer import LoadBalancer
 
 def served_here(balancers: Iterable[LoadBalancer], processes: Path = Path("/proc")) -> set[str]:
     """Return the files that a running load balancer names in its command line, or that are in its folder in /etc."""
-    programs = {each.path: each.content.value.program.lower() for each in balancers if isinstance(each.content, Seen)}
-    found = set()
-    for program, files in _running(set(programs.values()), processes) if programs else ():
-        for path in (path for path, its in programs.items() if its == program):
-            file = Path(os.path.realpath(path))
-            if file in files or all(each.is_relative_to(f"/etc/{program}") for each in (file, *files)):
-                found.add(path)
-    return found
+    program_by_path = {
+        balancer.path: balancer.content.value.program.lower()
+        for balancer in balancers
+        if isinstance(balancer.content, Seen)
+    }
+    if not program_by_path:
+        return set()
+    served_paths = set()
+    for running_program, named_files in _running_balancers(set(program_by_path.values()), processes):
+        for path, program in program_by_path.items():
+            if program != running_program:
+                continue
+            real_path = Path(os.path.realpath(path))
+            are_all_in_etc = all(file.is_relative_to(f"/etc/{program}") for file in (real_path, *named_files))
+            if real_path in named_files or are_all_in_etc:
+                served_paths.add(path)
+    return served_paths
 
 
-def _running(programs: set[str], processes: Path) -> Iterator[tuple[str, set[Path]]]:
+def _running_balancers(programs: set[str], processes: Path) -> Iterator[tuple[str, set[Path]]]:
     """Yield each process of these programs in the doctor's network, with the configuration files that it names."""
     for process in processes.glob("[0-9]*"):
         with contextlib.suppress(OSError, ValueError):
             name = (process / "comm").read_text().strip()
-            if name in programs and _shares_network(process):
-                # nginx replaces its arguments by one title
-                words = os.fsdecode((process / "cmdline").read_bytes()).replace("\0", " ").split()
-                named = (path for option, path in pairwise(words) if option in {"-c", "-f", "--config"})
-                if "worker" not in words:
-                    yield (
-                        name,
-                        {Path(os.path.realpath(process / "cwd" / path)) for path in named},
-                    )
+            if name not in programs or not _shares_network(process):
+                continue
+            # nginx replaces its arguments by one title
+            arguments = os.fsdecode((process / "cmdline").read_bytes()).replace("\0", " ").split()
+            if "worker" in arguments:
+                continue  # only the title of the master process names the files
+            paths = (path for option, path in pairwise(arguments) if option in {"-c", "-f", "--config"})
+            yield name, {Path(os.path.realpath(process / "cwd" / path)) for path in paths}
 
 
 def _shares_network(process: Path) -> bool:

@@ -21,24 +21,24 @@ def processes_of(node: NodeDirectory, reported: Iterable[ServerProcess]) -> list
     If a host has only one server, and its directory is not visible to this user, it counts as the node's.
     """
     servers = [process for process in reported if is_server(program_of(process.words))]
-    own = [process for process in servers if str(node.directory) in _directories(process)]
+    matching = [process for process in servers if str(node.directory) in _directories(process)]
     is_hidden = len(servers) == 1 and not _directories(servers[0])
-    return own or (servers if is_hidden else [])
+    return matching or (servers if is_hidden else [])
 
 
 def container_instance(node: NodeDirectory, reported: Iterable[ServerProcess]) -> Instance | None:
     """Return the process of a node as the shell in its container lists it; ``None`` without one."""
-    own = processes_of(node, reported)
-    if not own:
+    processes = processes_of(node, reported)
+    if not processes:
         return None
-    working = {process.directory for process in own if process.directory}
-    started_at = latest_start(process.started_at for process in own)
+    directories = {process.directory for process in processes if process.directory}
+    shared_working_directory = directories.pop() if len(directories) == 1 else ""
     return Instance(
         "",
-        working.pop() if len(working) == 1 else "",
+        shared_working_directory,
         is_running=True,
-        started_at=started_at,
-        overrides=overrides_in(process.words for process in own),
+        started_at=latest_start(process.started_at for process in processes),
+        overrides=overrides_in(process.words for process in processes),
     )
 
 

@@ -29,51 +29,72 @@ _START_ERROR: Final = 1.0
 def unit_start_of(
     node: NodeDirectory, unit: SymphonyUnit, processes: Sequence[Process], machine: Machine
 ) -> UnitStart | None:
-    """Describe the unit of a node and its ``processes``; ``None`` without root, or if systemd does not run it."""
+    """Describe how a node's unit will start its server, and how the oldest of its ``processes`` was started.
+
+    Return ``None`` if that cannot be known: without root, without systemd, or if the unit is masked, runs a wrapper,
+    or does not run its command with the paths and users of the host.
+    """
     has_systemd = machine.files.kind(machine.at("/run/systemd/system")) == "directory"
     if unit.is_masked or not unit.is_plain or not (machine.sees_all_processes() and has_systemd):
         return None
     declared = _invocation(unit.command, unit.working_directory or "/", unit.user_name or "root", machine)
-    paths = [path for path in (declared.program, declared.config) if path.startswith("/")]
-    paths += [declared.working_directory] if unit.needs_working_directory else []
-    absent = tuple(path for path in paths if machine.files.kind(machine.at(path)) is None)
-    if declared.program and declared.program not in absent and not is_server(declared.program):
+    absent_paths = _absent_paths(unit, declared, machine)
+    runs_wrapper = declared.program and declared.program not in absent_paths and not is_server(declared.program)
+    if runs_wrapper:
         return None  # a wrapper can change the user, the directory, the arguments and the variables
 
     servers = [process for process in processes if _is_server_of(unit, process, machine)]
     server = min(servers, key=lambda process: process.started_at or 0.0, default=None)
-    running = _running(server, machine) if server is not None else None
-    is_outside = server is not None and server.unit != unit.name
-    places = (declared.working_directory, (running or declared).working_directory, str(node.directory))
-    on_shared_host = [f"{usual}/{node.directory.name}" for usual in USUAL_DIRECTORIES]
-    owners = _data_owners((*places, *on_shared_host, *USUAL_DIRECTORIES), machine)
+    running = _invocation_of_process(server, machine) if server is not None else None
+    pid_outside_unit = int(server.folder.name) if server is not None and server.unit != unit.name else None
+    data_owners = _data_owners(_possible_data_directories(node, declared, running), machine)
+    first_data_owner = next(iter(data_owners.values()), "")
+    host_name = text_of(machine.files.read_file(machine.at("/etc/hostname"), CONFIG_LIMIT)).strip()
+    is_edited = server is not None and _is_edited_since(unit, server, machine)
+    process_variables = machine.variables(server) if server is not None else {}
     return UnitStart(
         files=tuple(map(str, unit.files)),
-        host=text_of(machine.files.read_file(machine.at("/etc/hostname"), CONFIG_LIMIT)).strip(),
+        host=host_name,
         declared=declared,
         running=running,
-        outside_process=int(server.folder.name) if server is not None and is_outside else None,
-        is_edited=server is not None and _is_edited_since(unit, server, machine),
-        absent_paths=absent,
+        outside_process=pid_outside_unit,
+        is_edited=is_edited,
+        absent_paths=absent_paths,
         is_user_listed=not unit.user_name or unit.user is not None,
-        data_directories=tuple(owners),
-        data_owner=next(iter(owners.values()), ""),
-        variables=tuple(_variables(node, unit, machine.variables(server) if server is not None else {}, machine)),
+        data_directories=tuple(data_owners),
+        data_owner=first_data_owner,
+        variables=tuple(_variables(node, unit, process_variables, machine)),
     )
 
 
-def _invocation(words: Sequence[str], directory: str, user: str, machine: Machine) -> Invocation:
-    config = config_option(words)
+def _absent_paths(unit: SymphonyUnit, declared: Invocation, machine: Machine) -> tuple[str, ...]:
+    """Return which of the unit's program, configuration and required working directory do not exist."""
+    paths = [path for path in (declared.program, declared.config) if path.startswith("/")]
+    if unit.needs_working_directory:
+        paths.append(declared.working_directory)
+    return tuple(path for path in paths if machine.files.kind(machine.at(path)) is None)
+
+
+def _possible_data_directories(node: NodeDirectory, declared: Invocation, running: Invocation | None) -> list[str]:
+    """Return where the data of a node may be: the working directories, its own directory, and the usual places."""
+    working_directories = (declared.working_directory, (running or declared).working_directory)
+    on_shared_host = [f"{usual}/{node.directory.name}" for usual in USUAL_DIRECTORIES]
+    return [*working_directories, str(node.directory), *on_shared_host, *USUAL_DIRECTORIES]
+
+
+def _invocation(command: Sequence[str], directory: str, user: str, machine: Machine) -> Invocation:
+    """Describe a command that runs in ``directory``. A numeric ``user`` is replaced by its name, if it has one."""
+    config = config_option(command)
     return Invocation(
-        program=words[0] if words else "",
+        program=command[0] if command else "",
         config=posixpath.normpath(posixpath.join(directory, config)) if config else "",
         working_directory=posixpath.normpath(directory),
         user=(user_name(machine, user) or user) if user.isdecimal() else user,
-        overrides=tuple(Override(*option) for option in overriding_options(words)),
+        overrides=tuple(Override(*option) for option in overriding_options(command)),
     )
 
 
-def _running(process: Process, machine: Machine) -> Invocation | None:
+def _invocation_of_process(process: Process, machine: Machine) -> Invocation | None:
     entry = machine.files.entry(process.folder)
     if entry is None:
         return None
@@ -113,9 +134,13 @@ def _data_owners(directories: Sequence[str], machine: Machine) -> dict[str, str]
 
 
 def _variables(
-    node: NodeDirectory, unit: SymphonyUnit, of_process: Mapping[str, str], machine: Machine
+    node: NodeDirectory, unit: SymphonyUnit, process_variables: Mapping[str, str], machine: Machine
 ) -> Iterator[Variable]:
-    """Yield the variables that nats.config takes from the environment. Included files are not searched."""
+    """Yield the variables that nats.config takes from the environment. Included files are not searched.
+
+    Each tells whether the unit sets it, and whether the running process has another value. The value itself is
+    recorded only for public settings.
+    """
     content = machine.files.read_file(node.nats_config, CONFIG_LIMIT)
     if isinstance(content, Missing) or b"$" not in content.value:
         return
@@ -123,14 +148,17 @@ def _variables(
     from symphony_doctor.formats.nats.config.tree import unset_variables  # noqa: PLC0415
 
     try:
-        tree = parse(content.value, str(node.nats_config), read_include=_unread, keep_unknown=True, environment={})
+        tree = parse(
+            content.value, str(node.nats_config), read_include=_refuse_include, keep_unknown=True, environment={}
+        )
     except FormatError:
         return
     for key, name in unset_variables(tree):
         value = unit.environment.get(name)
-        is_changed = bool(of_process) and of_process.get(name) != value
-        yield Variable(name, key, value is not None, is_changed, (value or "") if key in _PUBLIC_KEYS else "")
+        is_changed = bool(process_variables) and process_variables.get(name) != value
+        public_value = value if value and key in _PUBLIC_KEYS else ""
+        yield Variable(name, key, value is not None, is_changed, public_value)
 
 
-def _unread(path: str) -> bytes:
+def _refuse_include(path: str) -> bytes:
     raise OSError(path)

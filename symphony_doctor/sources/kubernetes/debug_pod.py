@@ -34,7 +34,7 @@ class DebugPod:
         self._directory = directory
         self._kubectl = kubectl
         self._place = f"{host.url}{directory}"
-        self._own = pod_host(host.namespace, f"{host.host[:48].rstrip('.-')}-debug-{secrets.token_hex(3)}")
+        self._debug_host = pod_host(host.namespace, f"{host.host[:48].rstrip('.-')}-debug-{secrets.token_hex(3)}")
         self._creation: asyncio.Task[bytes | Missing] | None = None
 
     async def update(self, image: str, deadline: Deadline) -> None:
@@ -42,7 +42,7 @@ class DebugPod:
         try:
             pod = await run_in_thread(self._unreadable_pod, deadline)
             if pod is not None and isinstance(self.files, VolumeFiles) and self.files.lost is None:
-                self.files.forget()
+                self.files.forget()  # the running debug pod still works; only what it has read is outdated
                 return
             await self.close()
             if pod is not None:
@@ -62,34 +62,48 @@ class DebugPod:
         if creation is not None:
             await creation
             # it writes nothing, so nothing needs to wait for its end
-            await self._run("delete", "pod", self._own.host, "--force", "--ignore-not-found", "--wait=false")
+            await self._run("delete", "pod", self._debug_host.host, "--force", "--ignore-not-found", "--wait=false")
 
     def _unreadable_pod(self) -> PodObject | None:
+        """Return the node's pod if no shell can be run in it; ``None`` if one can, or if the pod does not exist."""
         pod = get_pod(self._host, self._kubectl)
-        return pod if pod and isinstance(self._kubectl.run(*self._host.words[1:], "sh", "-c", ":"), Missing) else None
+        if pod is None:
+            return None
+        shell_result = self._kubectl.run(*self._host.words[1:], "sh", "-c", ":")
+        return pod if isinstance(shell_result, Missing) else None
 
     async def _start(self, pod: PodObject, image: str, deadline: Deadline) -> VolumeFiles | Missing:
+        """Create a debug pod with the volumes of ``pod``, and return its files, or why it did not start.
+
+        Raises ``TimeoutError``.
+        """
         container = container_of(pod, self._host.container)
-        described = pod.described(container)
-        image = image or described.image
+        node_pod = pod.described(container)
+        image = image or node_pod.image
         manifest = pod.debug_manifest(container, image)
-        if not manifest or not described.machine:
+        if not manifest or not node_pod.machine:
             return self._failure("the pod is not scheduled, or has no volume that a second pod can mount")
-        creating = self._run("run", self._own.host, f"--image={image}", f"--overrides={manifest}")
-        self._creation = asyncio.create_task(creating)
-        if isinstance(refusal := await asyncio.shield(self._creation), Missing):
-            return refusal if refusal.reason is Reason.KUBERNETES_PERMISSION else self._failure(refusal.detail)
+        create = self._run("run", self._debug_host.host, f"--image={image}", f"--overrides={manifest}")
+        self._creation = asyncio.create_task(create)
+        # shielded, so that ``close`` can wait for an interrupted creation, and then delete the pod
+        result = await asyncio.shield(self._creation)
+        if isinstance(result, Missing):
+            return result if result.reason is Reason.KUBERNETES_PERMISSION else self._failure(result.detail)
+        return await self._wait_until_running(node_pod, deadline)
+
+    async def _wait_until_running(self, node_pod: Pod, deadline: Deadline) -> VolumeFiles | Missing:
+        """Return the files of the debug pod once it runs, or why it cannot start. Raises ``TimeoutError``."""
         async for _ in poll(deadline.remaining, _POLL_SECONDS):
-            own = await run_in_thread(lambda: get_pod(self._own, self._kubectl), deadline)
-            if own is not None:
-                state = own.described(own.spec.containers[0])
-                if own.status.phase == "Running" and not state.waiting:
-                    session = RemoteSession(self._own, self._place, self._kubectl.environment)
-                    return VolumeFiles(session, self._directory, self._place, described)
-                if why := state.waiting:
-                    return self._failure(
-                        f"{why}. Use --debug-pods IMAGE with an image that has a shell, such as busybox"
-                    )
+            debug_pod = await run_in_thread(lambda: get_pod(self._debug_host, self._kubectl), deadline)
+            if debug_pod is None:
+                continue
+            why_waiting = debug_pod.described(debug_pod.spec.containers[0]).waiting
+            if why_waiting:
+                advice = "Use --debug-pods IMAGE with an image that has a shell, such as busybox"
+                return self._failure(f"{why_waiting}. {advice}")
+            if debug_pod.status.phase == "Running":
+                session = RemoteSession(self._debug_host, self._place, self._kubectl.environment)
+                return VolumeFiles(session, self._directory, self._place, node_pod)
         raise TimeoutError
 
     async def _run(self, *arguments: str) -> bytes | Missing:
@@ -111,15 +125,24 @@ class VolumeFiles(RemoteFiles):
         return self._status_of(path) is _ELSEWHERE or super().exists(path)
 
     def _status(self, verb: str, key: str) -> Status | None:
+        """Return the status of the path ``key``, or ``None`` if it was not fetched yet.
+
+        The debug pod shows the node's files only in the shared volumes, and in the directories above a mount. Any other
+        path gets the status ``_ELSEWHERE``.
+        """
         status = super()._status(verb, key)
         if status is None:
             return None
         # a link can lead out of its volume
-        path = (self._real(key) or key) if status.link or status.kind in "nl" else key
+        may_be_link = status.link or status.kind in "nl"
+        path = (self._real(key) or key) if may_be_link else key
         mount = self._pod.mount(path)
-        is_parent = verb == "P" and any(PurePosixPath(each.path).is_relative_to(path) for each in self._pod.mounts)
-        is_shared = mount is not None and mount.kind in READABLE_VOLUMES
-        return status if is_shared or (is_parent and status.kind == "d") else _ELSEWHERE
+        is_above_mount = verb == "P" and any(
+            PurePosixPath(other.path).is_relative_to(path) for other in self._pod.mounts
+        )
+        is_in_shared_volume = mount is not None and mount.kind in READABLE_VOLUMES
+        is_visible = is_in_shared_volume or (is_above_mount and status.kind == "d")
+        return status if is_visible else _ELSEWHERE
 
     def _refuse_no_directory(self) -> None:
         """Accept any directory: it can be in the image of the node."""

@@ -11,8 +11,9 @@ import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
+from itertools import chain
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -37,17 +38,31 @@ T = TypeVar("T")
 _ReadValues = Callable[[str, str, str], Mapping[str, str]]
 """Returns the values of an object by its namespace, kind and name."""
 
-_USUAL: Final = ("/opt/symphony", "/etc/symphony", "/var/lib/symphony")
+_USUAL_DIRECTORIES: Final = ("/opt/symphony", "/etc/symphony", "/var/lib/symphony")
 _PORTS: Final = frozenset({4222, 8080})
 """The default ports for NATS clients and for the UI."""
 
 _MAX_PODS: Final = 64
 """Most containers that are searched for a configuration."""
 
-_FIND: Final = """for f in nats.config symphony.config; do
+_FIND_SCRIPT: Final = """for f in nats.config symphony.config; do
   for d; do [ -f "$d/$f" ] && { printf '%s\\n' "$d"; break; }; done || echo
 done"""
 """Prints the directories of nats.config and symphony.config, or an empty line for a file that is missing."""
+
+
+class _Candidate(NamedTuple):
+    """A container that may run Symphony, with its pod."""
+
+    pod: PodObject
+    container: ContainerSpec
+
+
+class _ConfigDirectories(NamedTuple):
+    """The directories of nats.config and of symphony.config in a container."""
+
+    nats: str
+    symphony: str
 
 
 class Kubectl(Struct, frozen=True):
@@ -93,39 +108,48 @@ def kubectl_of(environment: Mapping[str, str]) -> Kubectl:
 
 
 def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
-    """Find the nodes in a namespace. If it is empty, search that of the current context, then all namespaces."""
+    """Find the nodes in a namespace. If it is empty, search that of the current context, then all namespaces.
+
+    If several namespaces have nodes, none is returned, and a note asks the user to choose one.
+    """
     search = Search(Path("/"))
-    pods = _pods(search, namespace, kubectl)
-    candidates = [
-        (pod, container)
-        for pod in pods
-        for container in sorted(pod.spec.containers, key=_rank)
-        if _may_be(pod, container)
-    ]
+    candidates: list[_Candidate] = []
+    for pod in _list_pods(search, namespace, kubectl):
+        containers = sorted(pod.spec.containers, key=_rank)
+        candidates += (_Candidate(pod, container) for container in containers if _may_run_symphony(pod, container))
     for pod, _ in candidates[_MAX_PODS:]:
         search.note(f"pod {pod.metadata.name} was not searched: more than {_MAX_PODS} pods look like Symphony")
-    with ThreadPoolExecutor(8) as threads:
-        places = list(threads.map(lambda each: _places(search, kubectl, *each), candidates[:_MAX_PODS]))
-    # a pod that does not run has its files where the others of its workload have them
-    known = {
-        (pod.workload, container.name): found
-        for (pod, container), found in zip(candidates, places, strict=False)
-        if found and pod.workload
-    }
-    read = cache(partial(_values, kubectl))
-    taken: set[tuple[str, str]] = set()
-    for (pod, container), own in zip(candidates, places, strict=False):
-        found = own or known.get((pod.workload, container.name)) or _mounted_places(pod, container, kubectl)
-        # a sidecar that reloads the server mounts the same files
-        if found is not None and pod.key not in taken:
-            taken.add(pod.key)
-            why = f"pod of {pod.workload}" if pod.workload else "pod without a workload"
-            search.found.append(FoundNode(_node(pod, container, *found, read), why))
-    namespaces = sorted({each.node.host.url.split("/")[2] for each in search.found if each.node.host is not None})
+    search.found.extend(_nodes_among(candidates[:_MAX_PODS], search, kubectl))
+
+    urls = (found.node.host.url for found in search.found if found.node.host is not None)
+    namespaces = sorted({url.split("/")[2] for url in urls})  # k8s://NAMESPACE/POD
     if len(namespaces) > 1:
         search.found.clear()
         search.note(f"several namespaces have Symphony pods: {', '.join(namespaces)}. Use --kubernetes NAMESPACE")
     return search
+
+
+def _nodes_among(candidates: Sequence[_Candidate], search: Search, kubectl: Kubectl) -> Iterator[FoundNode]:
+    """Search the containers for a configuration, and yield a node for each pod in which one of them has it."""
+    with ThreadPoolExecutor(8) as threads:
+        results = list(threads.map(lambda candidate: _search_container(search, kubectl, *candidate), candidates))
+    # a pod that does not run has its files where the others of its workload have them
+    by_workload = {
+        (pod.workload, container.name): directories
+        for (pod, container), directories in zip(candidates, results, strict=True)
+        if directories and pod.workload
+    }
+    read_values = cache(partial(_read_values, kubectl))
+    pods_with_node: set[tuple[str, str]] = set()
+    for (pod, container), result in zip(candidates, results, strict=True):
+        directories = (
+            result or by_workload.get((pod.workload, container.name)) or _infer_directories(pod, container, kubectl)
+        )
+        # only the first container counts: a sidecar that reloads the server mounts the same files
+        if directories is not None and pod.key not in pods_with_node:
+            pods_with_node.add(pod.key)
+            origin = f"pod of {pod.workload}" if pod.workload else "pod without a workload"
+            yield FoundNode(_node_of_pod(pod, container, directories, read_values), origin)
 
 
 def with_containers(
@@ -136,34 +160,41 @@ def with_containers(
     With ``adds_pods``, add the pods that their StatefulSet has created since.
     """
     docker = docker_of(environment)
-    every = tuple(
-        replace(each, container=docker.as_running(each.container))
-        if each.container and each.container.output_of
-        else each
-        for each in nodes
+    updated_nodes = []
+    for node in nodes:
+        if node.container and node.container.output_of:
+            updated_nodes.append(replace(node, container=docker.as_running(node.container)))
+        else:
+            updated_nodes.append(node)
+    if not any(isinstance(node.host, ContainerHost) for node in updated_nodes):
+        return tuple(updated_nodes)
+
+    # only a node without a container is described anew, so forget the old descriptions
+    undescribed = (
+        replace(node, container=None) if isinstance(node.host, ContainerHost) else node for node in updated_nodes
     )
-    if not any(isinstance(each.host, ContainerHost) for each in every):
-        return every
-    unknown = (replace(each, container=None) if isinstance(each.host, ContainerHost) else each for each in every)
     kubectl = kubectl_of(environment)
-    present = with_running_containers(unknown, environment)
-    return with_pods((*present, *_new_pods(present, kubectl)) if adds_pods else present, kubectl)
+    with_docker = with_running_containers(undescribed, environment)
+    new_pods = _new_pods(with_docker, kubectl) if adds_pods else ()
+    return with_pods((*with_docker, *new_pods), kubectl)
 
 
 def _new_pods(nodes: Sequence[NodeDirectory], kubectl: Kubectl) -> Iterator[NodeDirectory]:
     """Yield the further pods in the StatefulSet of the first pod among some nodes. They have the same paths."""
-    hosts = [(node.host, node) for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
-    if not hosts:
+    pod_nodes = [(node.host, node) for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
+    if not pod_nodes:
         return
-    model_host, model = hosts[0]
-    known = {host.host for host, _ in hosts}
-    pods = kubectl.get("pods", PodObject, "--namespace", model_host.namespace)
-    workload = f"StatefulSet {model_host.host.rpartition('-')[0]}"
-    for pod in () if isinstance(pods, Missing) else pods:
-        if pod.workload == workload and pod.metadata.name not in known:
-            container = container_of(pod, model_host.container)
-            places = str(model.directory), str(model.symphony_config.parent)
-            yield _node(pod, container, *places, partial(_values, kubectl))
+    first_host, first_node = pod_nodes[0]
+    known_names = {host.host for host, _ in pod_nodes}
+    pods = kubectl.get("pods", PodObject, "--namespace", first_host.namespace)
+    if isinstance(pods, Missing):
+        return
+    stateful_set, _, _ordinal = first_host.host.rpartition("-")
+    directories = _ConfigDirectories(str(first_node.directory), str(first_node.symphony_config.parent))
+    for pod in pods:
+        if pod.workload == f"StatefulSet {stateful_set}" and pod.metadata.name not in known_names:
+            container = container_of(pod, first_host.container)
+            yield _node_of_pod(pod, container, directories, partial(_read_values, kubectl))
 
 
 def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDirectory, ...]:
@@ -171,163 +202,199 @@ def with_pods(nodes: Iterable[NodeDirectory], kubectl: Kubectl) -> tuple[NodeDir
 
     Errors are ignored here, because reading the node's files then fails too and reports the reason.
     """
-    read = cache(partial(_values, kubectl))
+    read_values = cache(partial(_read_values, kubectl))
 
-    def described(node: NodeDirectory) -> NodeDirectory:
+    def describe(node: NodeDirectory) -> NodeDirectory:
         host = node.host
         if node.container is not None or not isinstance(host, ContainerHost) or not host.is_pod:
-            return node
+            return node  # it is described already, or is not in a pod
         pod = get_pod(host, kubectl)
-        return (
-            node if pod is None else replace(node, container=_container(pod, container_of(pod, host.container), read))
-        )
+        if pod is None:
+            return node
+        return replace(node, container=_describe_container(pod, container_of(pod, host.container), read_values))
 
     with ThreadPoolExecutor(8) as threads:
-        return tuple(threads.map(described, nodes))
+        return tuple(threads.map(describe, nodes))
 
 
 def get_pod(host: ContainerHost, kubectl: Kubectl) -> PodObject | None:
     """Return the pod of a container; ``None`` if the API server does not return it."""
-    found = kubectl.get_one("pod", host.host, PodObject, host.namespace)
-    return found if isinstance(found, PodObject) and found.spec.containers else None
+    pod = kubectl.get_one("pod", host.host, PodObject, host.namespace)
+    return pod if isinstance(pod, PodObject) and pod.spec.containers else None
 
 
 def container_of(pod: PodObject, name: str) -> ContainerSpec:
     """Return the container of that name; the first one where none has it."""
-    return next((each for each in pod.spec.containers if each.name == name), pod.spec.containers[0])
+    return next((container for container in pod.spec.containers if container.name == name), pod.spec.containers[0])
 
 
 def mounted_contents(pod: PodObject, container: ContainerSpec, kubectl: Kubectl) -> Iterator[tuple[str, bytes]]:
-    """Yield path and content of each file that a container gets from the API server."""
+    """Yield the path and the content of each file that a container mounts from a ConfigMap or a Secret."""
     for mount in container.volume_mounts:
-        volume = next((each for each in pod.spec.volumes if each.get("name") == mount.name), {})
-        projected = volume.get("projected")
-        for part in projected.get("sources") or () if isinstance(projected, dict) else (volume,):
-            for kind in ("configMap", "secret"):
-                source = part.get(kind)
-                if isinstance(source, dict):
-                    name = str(source.get("secretName") or source.get("name"))
-                    yield from _files(
-                        mount, source.get("items"), _contents(kubectl, pod.metadata.namespace, kind, name)
-                    )
+        volume = next((volume for volume in pod.spec.volumes if volume.get("name") == mount.name), {})
+        for kind, source in _object_sources(volume):
+            name = str(source.get("secretName") or source.get("name"))
+            contents = _read_object(kubectl, pod.metadata.namespace, kind, name)
+            yield from _mounted_files(mount, source.get("items"), contents)
 
 
-def _values(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[str, str]:
-    return {key: value.decode("utf-8", "replace") for key, value in _contents(kubectl, namespace, kind, name).items()}
+def _object_sources(volume: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the kind and the reference of each ConfigMap or Secret in a volume. A projected volume has several."""
+    projected = volume.get("projected")
+    parts = (projected.get("sources") or ()) if isinstance(projected, dict) else (volume,)
+    for part in parts:
+        for kind in ("configMap", "secret"):
+            source = part.get(kind)
+            if isinstance(source, dict):
+                yield kind, source
 
 
-def _contents(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[str, bytes]:
+def _read_values(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[str, str]:
+    return {
+        key: value.decode("utf-8", "replace") for key, value in _read_object(kubectl, namespace, kind, name).items()
+    }
+
+
+def _read_object(kubectl: Kubectl, namespace: str, kind: str, name: str) -> dict[str, bytes]:
     """Return the data of a ConfigMap or a Secret; nothing if it cannot be read."""
-    found = kubectl.get_one(kind, name, ConfigObject, namespace)
-    if isinstance(found, Missing):
+    config_object = kubectl.get_one(kind, name, ConfigObject, namespace)
+    if isinstance(config_object, Missing):
         return {}
     if kind == "secret":
-        return {name: base64.b64decode(value) for name, value in found.data.items()}
-    return {name: value.encode() for name, value in found.data.items()} | found.binary_data
+        return {name: base64.b64decode(value) for name, value in config_object.data.items()}
+    return {name: value.encode() for name, value in config_object.data.items()} | config_object.binary_data
 
 
-def _files(mount: VolumeMount, items: object, contents: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
+def _mounted_files(mount: VolumeMount, items: object, contents: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
     """Yield the files of one volume as they are mounted: all keys, or those that ``items`` give a path."""
-    chosen = items if isinstance(items, list) else [{"key": name, "path": name} for name in contents]
-    for each in chosen:
-        content = contents.get(str(each.get("key")))
-        path = str(each.get("path"))
+    chosen_items = items if isinstance(items, list) else [{"key": name, "path": name} for name in contents]
+    for item in chosen_items:
+        content = contents.get(str(item.get("key")))
+        path = str(item.get("path"))
         if content is not None and mount.sub_path in {"", path}:
             yield mount.mount_path if mount.sub_path else f"{mount.mount_path.rstrip('/')}/{path}", content
 
 
-def _pods(search: Search, namespace: str, kubectl: Kubectl) -> tuple[PodObject, ...]:
+def _list_pods(search: Search, namespace: str, kubectl: Kubectl) -> tuple[PodObject, ...]:
     """Return the pods of the first scope that has any which may be Symphony."""
     scopes = [("--namespace", namespace)] if namespace else [(), ("--all-namespaces",)]
     for scope in scopes:
-        title = " ".join(("kubectl get pods", *scope))
-        found = kubectl.get("pods", PodObject, *scope)
-        if isinstance(found, Missing):
-            search.note(found.why)
+        pods = kubectl.get("pods", PodObject, *scope)
+        if isinstance(pods, Missing):
+            search.note(pods.why)
             continue
-        search.note(f"{title}: {len(found)} pods")
-        if any(_may_be(pod, container) for pod in found for container in pod.spec.containers):
-            return found
+        command = " ".join(("kubectl get pods", *scope))
+        search.note(f"{command}: {len(pods)} pods")
+        for pod in pods:
+            if any(_may_run_symphony(pod, container) for container in pod.spec.containers):
+                return pods
     return ()
 
 
-def _may_be(pod: PodObject, container: ContainerSpec) -> bool:
+def _may_run_symphony(pod: PodObject, container: ContainerSpec) -> bool:
     """Tell whether a container may run Symphony: by its image, names, labels and ports, or by files that it names."""
-    if pod.status.phase in {"Succeeded", "Failed"} and not pod.workload.startswith("StatefulSet"):
+    has_ended = pod.status.phase in {"Succeeded", "Failed"} and not pod.workload.startswith("StatefulSet")
+    if has_ended or pod.is_helper:
         return False
-    if pod.is_helper:
-        return False
-    if {each.container_port for each in container.ports} >= _PORTS:
+    if {port.container_port for port in container.ports} >= _PORTS:
         return True
     names = (container.image, container.name, pod.metadata.name, *pod.metadata.labels.values())
-    words = (*container.command, *container.args, *(each.mount_path for each in container.volume_mounts))
-    return any(map(SYMPHONY.search, names)) or any(name in word for word in words for name in FILES)
+    if any(map(SYMPHONY.search, names)):
+        return True
+    texts = " ".join((*container.command, *container.args, *(mount.mount_path for mount in container.volume_mounts)))
+    return any(file_name in texts for file_name in FILES)
 
 
 def _rank(container: ContainerSpec) -> tuple[bool, bool]:
     """Sort the container of the server before sidecars."""
-    has_port = any(each.container_port in _PORTS for each in container.ports)
+    has_port = any(port.container_port in _PORTS for port in container.ports)
     return not has_port, not SYMPHONY.search(f"{container.name} {container.image}")
 
 
-def _places(search: Search, kubectl: Kubectl, pod: PodObject, container: ContainerSpec) -> tuple[str, str] | None:
-    """Return the directories of nats.config and symphony.config in a container."""
+def _search_container(
+    search: Search, kubectl: Kubectl, pod: PodObject, container: ContainerSpec
+) -> _ConfigDirectories | None:
+    """Run a script in a container to find nats.config and symphony.config.
+
+    Return ``None`` if the container does not run, if the script fails, or if it finds neither file.
+    """
     if pod.status_of(container.name).state.running is None:
         return None
     namespace, name = pod.key
     host = pod_host(namespace, name, container.name)
-    directories = dict.fromkeys(_candidates(container))
-    found = kubectl.run(*host.words[1:], "sh", "-c", _FIND, "sh", *directories)
-    if isinstance(found, Missing):
-        search.note(f"pod {name}: {found.why}")
+    candidates = dict.fromkeys(_candidate_directories(container))
+    output = kubectl.run(*host.words[1:], "sh", "-c", _FIND_SCRIPT, "sh", *candidates)
+    if isinstance(output, Missing):
+        search.note(f"pod {name}: {output.why}")
         return None
-    nats, symphony, *_ = (*found.decode("utf-8", "replace").split("\n"), "", "")
-    if not (nats or symphony):
-        search.note(f"pod {name}, container {container.name}: no nats.config in {', '.join(directories)}")
-        return None
-    return nats or symphony, symphony or nats
+    nats, symphony, *_ = (*output.decode("utf-8", "replace").split("\n"), "", "")
+    directories = _complete_directories(nats, symphony)
+    if directories is None:
+        search.note(f"pod {name}, container {container.name}: no nats.config in {', '.join(candidates)}")
+    return directories
 
 
-def _mounted_places(pod: PodObject, container: ContainerSpec, kubectl: Kubectl) -> tuple[str, str] | None:
+def _infer_directories(pod: PodObject, container: ContainerSpec, kubectl: Kubectl) -> _ConfigDirectories | None:
     """Infer the directories of nats.config and symphony.config without a shell, from the mounts or the command."""
     paths = [Path(path) for path, _ in mounted_contents(pod, container, kubectl)]
-    paths += (Path(word) for each in (*container.command, *container.args) for word in each.split() if word[0] == "/")
-    nats, symphony = (next((str(each.parent) for each in paths if each.name == name), "") for name in FILES[::-1])
-    return (nats or symphony, symphony or nats) if nats or symphony else None
+    paths += (Path(argument) for argument in _split_command(container) if argument.startswith("/"))
+
+    def directory_of(file_name: str) -> str:
+        return next((str(path.parent) for path in paths if path.name == file_name), "")
+
+    return _complete_directories(directory_of("nats.config"), directory_of("symphony.config"))
 
 
-def _candidates(container: ContainerSpec) -> Iterator[str]:
+def _complete_directories(nats: str, symphony: str) -> _ConfigDirectories | None:
+    """Assume that a file which was not found belongs beside the other one; ``None`` if neither was found."""
+    if not nats and not symphony:
+        return None
+    return _ConfigDirectories(nats or symphony, symphony or nats)
+
+
+def _split_command(container: ContainerSpec) -> list[str]:
+    """Return the command and the arguments of a container, each split at spaces, as it may be a line of a shell."""
+    return list(chain.from_iterable(map(str.split, (*container.command, *container.args))))
+
+
+def _candidate_directories(container: ContainerSpec) -> Iterator[str]:
     """Yield the directories in which a container may have its configuration, the most certain first."""
-    words = [word for each in (*container.command, *container.args) for word in each.split()]
-    yield from directories_in(words, container.working_dir or None)
-    yield from directories_in([each.value for each in container.env if each.value], None)
-    for each in container.volume_mounts:
-        yield from (each.mount_path, os.path.dirname(each.mount_path))  # noqa: PTH120 - of a container
-    yield from _USUAL
+    yield from directories_in(_split_command(container), container.working_dir or None)
+    yield from directories_in([variable.value for variable in container.env if variable.value], None)
+    for mount in container.volume_mounts:
+        yield from (mount.mount_path, os.path.dirname(mount.mount_path))  # noqa: PTH120 - of a container
+    yield from _USUAL_DIRECTORIES
 
 
-def _node(pod: PodObject, container: ContainerSpec, nats: str, symphony: str, read: _ReadValues) -> NodeDirectory:
+def _node_of_pod(
+    pod: PodObject, container: ContainerSpec, directories: _ConfigDirectories, read_values: _ReadValues
+) -> NodeDirectory:
+    """Return the node that runs in a container. Its address names the container only if the pod has several."""
     namespace, name = pod.key
-    host = pod_host(namespace, name, "" if len(pod.spec.containers) == 1 else container.name)
+    container_name = "" if len(pod.spec.containers) == 1 else container.name
+    host = pod_host(namespace, name, container_name)
+    is_symphony_apart = directories.symphony != directories.nats
     return NodeDirectory(
-        Path(nats),
+        Path(directories.nats),
         name,
-        _container(pod, container, read),
+        _describe_container(pod, container, read_values),
         host,
         service=host.service,
-        mounted_symphony=Path(symphony) / "symphony.config" if symphony != nats else None,
+        mounted_symphony=Path(directories.symphony) / "symphony.config" if is_symphony_apart else None,
     )
 
 
-def _container(pod: PodObject, container: ContainerSpec, read: _ReadValues) -> Container:
+def _describe_container(pod: PodObject, container: ContainerSpec, read_values: _ReadValues) -> Container:
+    """Return the variables and the working directory of a container, and the names by which its pod is reached."""
     namespace, name = pod.key
-    address = pod.status.pod_ip
-    # the DNS names of a StatefulSet's pod with a headless Service
-    own = f"{pod.spec.hostname}.{pod.spec.subdomain}" if pod.spec.hostname and pod.spec.subdomain else ""
-    names = (own, f"{own}.{namespace}", f"{own}.{namespace}.svc", f"{own}.{namespace}.svc.cluster.local") if own else ()
+    names = [name, pod.status.pod_ip]
+    if pod.spec.hostname and pod.spec.subdomain:
+        # the DNS names of a StatefulSet's pod with a headless Service
+        host = f"{pod.spec.hostname}.{pod.spec.subdomain}"
+        names += (host, f"{host}.{namespace}", f"{host}.{namespace}.svc", f"{host}.{namespace}.svc.cluster.local")
     return Container(
-        names=frozenset(filter(None, (name, address, *names))),
+        names=frozenset(filter(None, names)),
         mounts=ITS_OWN_PATHS,
-        environment=pod.environment_of(container, partial(read, namespace)),
+        environment=pod.environment_of(container, partial(read_values, namespace)),
         working_directory=container.working_dir,
     )

@@ -58,6 +58,7 @@ class PodFiles(DelegatingFiles):
     def __init__(
         self, remote: RemoteFiles, host: ContainerHost, kubectl: Kubectl, debug: RemoteFiles | Missing | None = None
     ) -> None:
+        """Start with the files of the ``debug`` pod if there is one, else with those in the container."""
         self.remote = debug if isinstance(debug, RemoteFiles) else remote
         super().__init__(self.remote)
         self._debug_failure = debug if isinstance(debug, Missing) else None
@@ -96,23 +97,31 @@ class PodFiles(DelegatingFiles):
         return written_at if isinstance(mounted, Seen) and mounted.value == content else time.time()
 
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
-        """Run ``work``; if exec fails, on the mounted files. Raises ``UnreachedError`` or ``TimeoutError``."""
+        """Run ``work`` on the files in the container, or, once exec has failed, on those from ConfigMaps and Secrets.
+
+        Raises ``UnreachedError`` or ``TimeoutError``.
+        """
         if self._desired is None:
             self._desired = await run_in_thread(partial(desired_files, self._host, self._kubectl), deadline)
         if self.files is self.remote:
             try:
                 return await self.remote.settle(work, deadline)
             except UnreachedError as error:
-                async with self._falling_back:
-                    if self.files is self.remote:
-                        missing = self._debug_failure or error.missing
-                        has_shell = error.missing.reason is not Reason.NO_SHELL
-                        reading = partial(files_without_exec, self._host, self._kubectl, missing, has_shell=has_shell)
-                        mounted = await run_in_thread(reading, deadline)
-                        if mounted is None:
-                            raise UnreachedError(missing) from None
-                        self.files = mounted
+                await self._fall_back_to_objects(error.missing, deadline)
         return await run_in_thread(work, deadline)
+
+    async def _fall_back_to_objects(self, exec_failure: Missing, deadline: Deadline) -> None:
+        """Read from ConfigMaps and Secrets from now on. Raises ``UnreachedError`` if they cannot replace exec."""
+        async with self._falling_back:
+            if self.files is not self.remote:
+                return  # a concurrent read has done so
+            missing = self._debug_failure or exec_failure
+            has_shell = exec_failure.reason is not Reason.NO_SHELL
+            read_objects = partial(files_without_exec, self._host, self._kubectl, missing, has_shell=has_shell)
+            mounted = await run_in_thread(read_objects, deadline)
+            if mounted is None:
+                raise UnreachedError(missing) from None
+            self.files = mounted
 
 
 def desired_files(host: ContainerHost, kubectl: Kubectl) -> MountedFiles:
@@ -130,14 +139,18 @@ def desired_files(host: ContainerHost, kubectl: Kubectl) -> MountedFiles:
 def files_without_exec(
     host: ContainerHost, kubectl: Kubectl, missing: Missing, *, has_shell: bool
 ) -> MountedFiles | None:
-    """Return the files from ConfigMaps and Secrets, if the pod has any, and does not run or has no shell."""
+    """Return the files from ConfigMaps and Secrets for a pod in which exec has failed for the reason ``missing``.
+
+    Return ``None`` if the pod has no such files, or if it runs steadily and has a shell, so that exec should work.
+    """
     pod = get_pod(host, kubectl)
     if pod is None:
         return None
     container = container_of(pod, host.container)
     status = pod.status_of(container.name)
     # a container that ends at once may run for a moment, or still be reported as running
-    if has_shell and status.state.running is not None and status.last_state.terminated is None:
+    runs_steadily = status.state.running is not None and status.last_state.terminated is None
+    if has_shell and runs_steadily:
         return None
     contents = dict(mounted_contents(pod, container, kubectl))
     return MountedFiles(contents, missing, pod.described(container)) if contents else None
@@ -175,7 +188,7 @@ class MountedFiles(FileSystem):
         """Return the file type at a path; ``None`` if it is unknown."""
         if str(path) in self.contents:
             return "file"
-        return "directory" if any(PurePosixPath(each).is_relative_to(path) for each in self.contents) else None
+        return "directory" if any(PurePosixPath(file).is_relative_to(path) for file in self.contents) else None
 
     def exists(self, path: Path | str) -> bool:
         """Return true unless a path is known to be absent."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain
 from typing import TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.formats.services.kubernetes_objects import (
@@ -36,6 +38,19 @@ _ENOUGH_ZONES = 3
 """With fewer zones, one of them always has a majority of the nodes."""
 
 
+class _NamespaceObjects(Struct, frozen=True):
+    """The objects of a namespace that concern its pods. Each kind can be missing, such as for lack of a permission."""
+
+    pods: tuple[PodObject, ...] | Missing
+    budgets: tuple[BudgetObject, ...] | Missing
+    services: tuple[ServiceObject, ...] | Missing
+    ingresses: tuple[IngressObject, ...] | Missing
+    machines: tuple[MachineObject, ...] | Missing
+    stateful_sets: tuple[StatefulSetObject, ...] | Missing
+    revisions: tuple[RevisionObject, ...] | Missing
+    claims: tuple[ClaimObject, ...] | Missing
+
+
 def pods_of(
     nodes: Sequence[NodeDirectory], environment: Mapping[str, str], *, offline: bool
 ) -> dict[str, Evidence[Pod]]:
@@ -43,98 +58,117 @@ def pods_of(
     kubectl = kubectl_of(environment)
     docker = docker_of(environment)
     compose = docker_of(environment, offline=offline)
-    every = {each.place: each.host for each in nodes if isinstance(each.host, ContainerHost)}
-    hosts = {place: host for place, host in every.items() if host.is_pod}
-    found = {place: docker.pod(host.host) for place, host in every.items() if not host.is_pod}
+    container_hosts = {node.place: node.host for node in nodes if isinstance(node.host, ContainerHost)}
+    pods = {place: docker.pod(host.host) for place, host in container_hosts.items() if not host.is_pod}
     for node in nodes:
         if node.container is not None and node.container.service:
-            found[node.place] = compose.pod_of_service(node.container.project, node.container.service)
-    for namespace in dict.fromkeys(each.namespace for each in hosts.values()):
-        here = {place: each for place, each in hosts.items() if each.namespace == namespace}
-        found |= _of_namespace(namespace, here, kubectl)
-    return found
+            pods[node.place] = compose.pod_of_service(node.container.project, node.container.service)
+
+    hosts_by_namespace: dict[str, dict[str, ContainerHost]] = {}
+    for place, host in container_hosts.items():
+        if host.is_pod:
+            hosts_by_namespace.setdefault(host.namespace, {})[place] = host
+    for namespace, hosts in hosts_by_namespace.items():
+        pods |= _pods_in_namespace(namespace, hosts, kubectl)
+    return pods
 
 
-def _of_namespace(namespace: str, hosts: Mapping[str, ContainerHost], kubectl: Kubectl) -> dict[str, Evidence[Pod]]:
+def _pods_in_namespace(
+    namespace: str, hosts: Mapping[str, ContainerHost], kubectl: Kubectl
+) -> dict[str, Evidence[Pod]]:
+    """Return the pod of each of the ``hosts``, or why it is missing, by the place of its node."""
+    objects = _list_objects(namespace, kubectl)
+    if isinstance(objects.pods, Missing):
+        return dict.fromkeys(hosts, objects.pods)
+    pods_by_name = {pod.metadata.name: pod for pod in objects.pods}
+    pods: dict[str, Evidence[Pod]] = {}
+    for place, host in hosts.items():
+        pod = pods_by_name.get(host.host)
+        if pod is None or not pod.spec.containers:
+            pods[place] = Missing.of(Reason.NO_POD, host.url)
+        else:
+            pods[place] = Seen(_describe_pod(pod, host.container, objects), f"pod {namespace}/{host.host}")
+    return pods
+
+
+def _list_objects(namespace: str, kubectl: Kubectl) -> _NamespaceObjects:
+    """List all objects that concern the pods of a namespace: with one kubectl, or else with one for each kind."""
     scope = ("--namespace", namespace)
     # starting kubectl costs more than its requests
-    whole = kubectl.run("get", _RESOURCES, "--output=json", *scope)
+    combined_output = kubectl.run("get", _RESOURCES, "--output=json", *scope)
 
-    def get(resource: str, name: str, kind: type[T]) -> tuple[T, ...] | Missing:
-        if isinstance(whole, bytes):
+    def get(resource: str, kind: str, object_type: type[T]) -> tuple[T, ...] | Missing:
+        if isinstance(combined_output, bytes):
             with contextlib.suppress(ValueError):
-                return objects_of_kind(whole, name, kind)
+                return objects_of_kind(combined_output, kind, object_type)
         # one missing permission must not hide the other objects
-        return kubectl.get(resource, kind, *scope)
+        return kubectl.get(resource, object_type, *scope)
 
     with ThreadPoolExecutor(8) as threads:
-        listing = threads.submit(get, "pods", "Pod", PodObject)
-        budgeting = threads.submit(get, "poddisruptionbudgets", "PodDisruptionBudget", BudgetObject)
-        serving = threads.submit(get, "services", "Service", ServiceObject)
-        routing = threads.submit(get, "ingresses", "Ingress", IngressObject)
+        pods = threads.submit(get, "pods", "Pod", PodObject)
+        budgets = threads.submit(get, "poddisruptionbudgets", "PodDisruptionBudget", BudgetObject)
+        services = threads.submit(get, "services", "Service", ServiceObject)
+        ingresses = threads.submit(get, "ingresses", "Ingress", IngressObject)
         machines = threads.submit(get, "nodes", "Node", MachineObject)
-        workloads = threads.submit(get, "statefulsets", "StatefulSet", StatefulSetObject)
+        stateful_sets = threads.submit(get, "statefulsets", "StatefulSet", StatefulSetObject)
         revisions = threads.submit(get, "controllerrevisions", "ControllerRevision", RevisionObject)
         claims = threads.submit(get, "persistentvolumeclaims", "PersistentVolumeClaim", ClaimObject)
-    pods = listing.result()
-    budgets = budgeting.result()
-    services = serving.result()
-    ingresses = routing.result()
-    if isinstance(pods, Missing):
-        return dict.fromkeys(hosts, pods)
-    by_name = {each.metadata.name: each for each in pods}
-    deleted_claims = {claim.metadata.name for claim in _listed(claims.result()) if claim.metadata.deletion_timestamp}
-    found: dict[str, Evidence[Pod]] = {}
-    for place, host in hosts.items():
-        pod = by_name.get(host.host)
-        if pod is None or not pod.spec.containers:
-            found[place] = Missing.of(Reason.NO_POD, host.url)
-            continue
-        described = pod.described(container_of(pod, host.container), deleted_claims)
-        described = replace(
-            described,
-            budgets=_budgets(pod, budgets),
-            services=_services(pod, services, ingresses),
-            ingress_routes=_ingress_routes(pod, services, ingresses),
-            zone=_zone(pod, machines.result()),
-            hidden_by=_hidden_by(pod, services),
-        )
-        described = _with_stateful_set(described, pod, pods, workloads.result(), _listed(revisions.result()), services)
-        described = _with_claims(described, _listed(claims.result()))
-        found[place] = Seen(described, f"pod {namespace}/{host.host}")
-    return found
+    return _NamespaceObjects(
+        pods=pods.result(),
+        budgets=budgets.result(),
+        services=services.result(),
+        ingresses=ingresses.result(),
+        machines=machines.result(),
+        stateful_sets=stateful_sets.result(),
+        revisions=revisions.result(),
+        claims=claims.result(),
+    )
+
+
+def _describe_pod(pod: PodObject, container_name: str, objects: _NamespaceObjects) -> Pod:
+    """Convert a pod to the model, with its Services, Ingresses, disruption budgets, zone, StatefulSet and claims."""
+    claims = _or_empty(objects.claims)
+    deleted_claims = {claim.metadata.name for claim in claims if claim.metadata.deletion_timestamp}
+    described = replace(
+        pod.described(container_of(pod, container_name), deleted_claims),
+        budgets=_budgets(pod, objects.budgets),
+        services=_services(pod, objects.services, objects.ingresses),
+        ingress_routes=_ingress_routes(pod, objects.services, objects.ingresses),
+        zone=_zone(pod, objects.machines),
+        hidden_by=_hiding_service(pod, objects.services),
+    )
+    return _with_claims(_with_stateful_set(described, pod, objects), claims)
 
 
 def _zone(pod: PodObject, machines: tuple[MachineObject, ...] | Missing) -> Evidence[str]:
+    """Return the zone of a pod's machine; empty if the cluster has too few zones for the placement to matter."""
     if isinstance(machines, Missing):
         # a role of one namespace cannot grant this, so the diagnosis is complete without it
         return replace(machines, state=State.NOT_ASKED)
-    zones = {each.metadata.name: each.zone for each in machines if each.zone}
-    return Seen(zones.get(pod.spec.node_name, "") if len({*zones.values()}) >= _ENOUGH_ZONES else "", "nodes")
+    zones = {machine.metadata.name: machine.zone for machine in machines if machine.zone}
+    has_enough_zones = len(set(zones.values())) >= _ENOUGH_ZONES
+    return Seen(zones.get(pod.spec.node_name, "") if has_enough_zones else "", "nodes")
 
 
-def _listed(objects: tuple[T, ...] | Missing) -> tuple[T, ...]:
+def _or_empty(objects: tuple[T, ...] | Missing) -> tuple[T, ...]:
     """Return objects that only add details. A role that was written for an earlier release cannot list them."""
     return () if isinstance(objects, Missing) else objects
 
 
-def _with_stateful_set(
-    described: Pod,
-    pod: PodObject,
-    pods: tuple[PodObject, ...],
-    workloads: tuple[StatefulSetObject, ...] | Missing,
-    revisions: tuple[RevisionObject, ...],
-    services: tuple[ServiceObject, ...] | Missing,
-) -> Pod:
-    """Return the ``described`` pod with its desired state. The other arguments are the objects of its namespace."""
+def _with_stateful_set(described: Pod, pod: PodObject, objects: _NamespaceObjects) -> Pod:
+    """Return the ``described`` pod with the StatefulSet that owns it, and how the pod differs from its template.
+
+    If the pod has no StatefulSet, or the StatefulSets cannot be listed, that reason takes its place.
+    """
     is_of_stateful_set = pod.workload.startswith("StatefulSet ")
-    if is_of_stateful_set and isinstance(workloads, Missing):
-        return replace(described, stateful_set=workloads, starts_in_order=workloads)
-    owner = next((workload for workload in _listed(workloads) if workload.owns(pod.metadata)), None)
+    if is_of_stateful_set and isinstance(objects.stateful_sets, Missing):
+        return replace(described, stateful_set=objects.stateful_sets, starts_in_order=objects.stateful_sets)
+    owner = next((workload for workload in _or_empty(objects.stateful_sets) if workload.owns(pod.metadata)), None)
     if owner is None:
         absent = Missing.of(Reason.LACKS, pod.workload, "StatefulSet", name="the pod")
         return replace(described, stateful_set=absent, starts_in_order=Seen(value=False, where=pod.workload))
-    stateful_set = owner.described(described.container, pods, revisions, services)
+    revisions = _or_empty(objects.revisions)
+    stateful_set = owner.described(described.container, _or_empty(objects.pods), revisions, objects.services)
     return replace(
         described,
         stateful_set=Seen(stateful_set, f"statefulset {stateful_set.namespace}/{stateful_set.name}"),
@@ -150,31 +184,34 @@ def _with_claims(pod: Pod, claims: tuple[ClaimObject, ...]) -> Pod:
         return pod
     stateful_set = pod.stateful_set.value
     endings = tuple(f"-{name}" for name in stateful_set.wanted_pods)
-    kept = [claim.metadata.name for claim in claims if not claim.metadata.deletion_timestamp]
-    with_claims = replace(stateful_set, claims=tuple(name for name in kept if name.endswith(endings)))
+    claim_names = [claim.metadata.name for claim in claims if not claim.metadata.deletion_timestamp]
+    with_claims = replace(stateful_set, claims=tuple(name for name in claim_names if name.endswith(endings)))
     return replace(pod, stateful_set=replace(pod.stateful_set, value=with_claims))
 
 
-def _hidden_by(pod: PodObject, services: tuple[ServiceObject, ...] | Missing) -> str:
-    own = (
-        () if isinstance(services, Missing) else (each for each in services if each.metadata.name == pod.spec.subdomain)
-    )
-    return next(
-        (each.metadata.name for each in own if each.is_headless and not each.spec.publish_not_ready_addresses), ""
-    )
+def _hiding_service(pod: PodObject, services: tuple[ServiceObject, ...] | Missing) -> str:
+    """Return the pod's headless Service if that publishes its DNS name only while it is ready; else an empty string."""
+    for service in _or_empty(services):
+        gives_dns_name = service.metadata.name == pod.spec.subdomain and service.is_headless
+        if gives_dns_name and not service.spec.publish_not_ready_addresses:
+            return service.metadata.name
+    return ""
 
 
 def _ingress_routes(
     pod: PodObject, services: tuple[ServiceObject, ...] | Missing, ingresses: tuple[IngressObject, ...] | Missing
 ) -> Evidence[tuple[IngressRoute, ...]]:
+    """Return the routes of all Ingresses that lead to a pod through one of its Services."""
     if isinstance(services, Missing):
         return services
     if isinstance(ingresses, Missing):
         return ingresses
-    own = [each for each in services if each.selects(pod.metadata.labels)]
-    return Seen(
-        tuple(route for each in ingresses for service in own for route in each.routes(service, pod)), "ingresses"
-    )
+    pod_services = [service for service in services if service.selects(pod.metadata.labels)]
+    routes: list[IngressRoute] = []
+    for ingress in ingresses:
+        for service in pod_services:
+            routes += ingress.routes(service, pod)
+    return Seen(tuple(routes), "ingresses")
 
 
 def _services(
@@ -183,15 +220,26 @@ def _services(
     """Return the Services of a pod. A Service also has session affinity if an Ingress in front of it does."""
     if isinstance(services, Missing):
         return services
-    own = tuple(each.described(pod) for each in services if each.selects(pod.metadata.labels) and not each.is_headless)
+    pod_services = tuple(
+        service.described(pod)
+        for service in services
+        if service.selects(pod.metadata.labels) and not service.is_headless
+    )
     if isinstance(ingresses, Missing):
-        return Seen(own, "services") if all(each.has_affinity for each in own) else ingresses
-    kept = {name for each in ingresses if each.metadata.has_affinity for name in each.services}
-    return Seen(tuple(replace(each, has_affinity=each.has_affinity or each.name in kept) for each in own), "services")
+        # the Ingresses matter only for a Service without affinity of its own
+        return Seen(pod_services, "services") if all(service.has_affinity for service in pod_services) else ingresses
+    behind_affinity = set(
+        chain.from_iterable(ingress.services for ingress in ingresses if ingress.metadata.has_affinity)
+    )
+    with_affinity = tuple(
+        replace(service, has_affinity=service.has_affinity or service.name in behind_affinity)
+        for service in pod_services
+    )
+    return Seen(with_affinity, "services")
 
 
 def _budgets(pod: PodObject, budgets: tuple[BudgetObject, ...] | Missing) -> Evidence[tuple[str, ...]]:
     if isinstance(budgets, Missing):
         return budgets
-    names = tuple(each.metadata.name for each in budgets if each.selects(pod.metadata.labels))
+    names = tuple(budget.metadata.name for budget in budgets if budget.selects(pod.metadata.labels))
     return Seen(names, "poddisruptionbudgets")

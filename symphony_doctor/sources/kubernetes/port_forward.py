@@ -7,9 +7,10 @@ import contextlib
 import re
 import shutil
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import chain
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -39,6 +40,10 @@ _MAX_PORTS: Final = 16
 _LOOPBACK: Final = "127.0.0.1"
 
 
+_ForwardedPorts: TypeAlias = Sequence[tuple[int, str, int]]
+"""For each port: its number in the pod, and the host and the port at which the doctor reaches it."""
+
+
 async def query_pods(
     request: Request,
     files: Sequence[NodeFiles],
@@ -51,60 +56,72 @@ async def query_pods(
 
     The observations contain the in-cluster addresses of the pods, not the temporary ones on loopback.
     """
-    pods = [each for each in nodes if isinstance(each.host, ContainerHost) and each.host.is_pod]
-    configured = {each.directory: _configured_ports(each) for each in files}
-    states = {each.directory: each.pod.value for each in files if isinstance(each.pod, Seen)}
-    await read_certificates(pods, files, hosts, request.seconds)
+    pod_nodes = [node for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
+    configured_ports = {node.directory: _configured_ports(node) for node in files}
+    pods = {node.directory: node.pod.value for node in files if isinstance(node.pod, Seen)}
+    await read_certificates(pod_nodes, files, hosts, request.seconds)
     async with contextlib.AsyncExitStack() as stack:
         deadline = Deadline.after(request.seconds)
-        forwarded = await asyncio.gather(
-            *(
-                _forward(
-                    each,
-                    configured[each.place],
-                    hosts,
-                    request.environment,
-                    deadline,
-                    stack,
-                    pod=states.get(each.place),
-                )
-                for each in pods
-            )
+        forward = partial(_forward_pod, hosts=hosts, environment=request.environment, deadline=deadline, stack=stack)
+        results = await asyncio.gather(
+            *(forward(node, configured_ports[node.place], pod=pods.get(node.place)) for node in pod_nodes)
         )
-        containers = {each.place: each.container for each in nodes}
-        names: dict[str, str] = {}
+
+        containers = {node.place: node.container for node in nodes}
+        cluster_addresses: dict[str, str] = {}  # by the address on loopback
         unreachable: list[Observation] = []
-        for node, opened in zip(pods, forwarded, strict=True):
+        for node, forwarded in zip(pod_nodes, results, strict=True):
             container = node.container or Container()
-            name = min((each for each in container.names if "." in each), key=len, default=node.place)
-            if isinstance(opened, Missing):
-                unreachable.append(ServerAnswers(format_address(name, DEFAULT_CLIENT_PORT), node.place, opened))
-            else:
-                # a pod without files should have the ports of the others
-                expected = configured[node.place] or set(chain.from_iterable(configured.values()))
-                closed = expected - {inside for inside, _, _ in opened}
-                ports = (*opened, *((each, _LOOPBACK, _refusing_port(stack)) for each in sorted(closed)))
-                containers[node.place] = replace(container, ports=ports)
-                names |= {format_address(_LOOPBACK, here): format_address(name, inside) for inside, _, here in ports}
-        through = replace(request, tls=replace(request.tls, forwarded=frozenset(names)))
-        outside = address_map_of(containers.items(), hosts.addresses)
-        seen = await query_network(through, files, outside, reading, signers)
+            pod_name = _shortest_address(container) or node.place
+            if isinstance(forwarded, Missing):
+                unreachable.append(ServerAnswers(format_address(pod_name, DEFAULT_CLIENT_PORT), node.place, forwarded))
+                continue
+            # a pod without files should have the ports of the others
+            expected_ports = configured_ports[node.place] or set(chain.from_iterable(configured_ports.values()))
+            ports = _with_refusing_ports(forwarded, expected_ports, stack)
+            containers[node.place] = replace(container, ports=ports)
+            for pod_port, _, local_port in ports:
+                cluster_addresses[format_address(_LOOPBACK, local_port)] = format_address(pod_name, pod_port)
 
-    def with_names(text: str) -> str:
-        return _ADDRESS.sub(lambda found: names.get(found[0], found[0]), text)
+        forwarded_request = replace(request, tls=replace(request.tls, forwarded=frozenset(cluster_addresses)))
+        address_map = address_map_of(containers.items(), hosts.addresses)
+        observations = await query_network(forwarded_request, files, address_map, reading, signers)
+    return [*_with_addresses_replaced(observations, cluster_addresses), *unreachable]
 
-    return [*with_texts(tuple(seen), with_names), *unreachable]
+
+def _shortest_address(container: Container) -> str:
+    """Return the shortest of a pod's IP address and DNS names; empty if it has none."""
+    return min((name for name in container.names if "." in name), key=len, default="")
+
+
+def _with_refusing_ports(
+    forwarded: _ForwardedPorts, expected_ports: set[int], stack: contextlib.AsyncExitStack
+) -> tuple[tuple[int, str, int], ...]:
+    """Add a local port that refuses connections for each expected port on which nothing listens in the pod."""
+    closed_ports = expected_ports - {pod_port for pod_port, _, _ in forwarded}
+    return (*forwarded, *((port, _LOOPBACK, _refusing_port(stack)) for port in sorted(closed_ports)))
+
+
+def _with_addresses_replaced(
+    observations: Iterable[Observation], cluster_addresses: Mapping[str, str]
+) -> tuple[Observation, ...]:
+    """Replace each forwarded address on loopback by that of its pod, in all texts of the observations."""
+
+    def replace_addresses(text: str) -> str:
+        return _ADDRESS.sub(lambda match: cluster_addresses.get(match[0], match[0]), text)
+
+    return with_texts(tuple(observations), replace_addresses)
 
 
 def _configured_ports(files: NodeFiles) -> set[int]:
     """Return the ports on which a node should listen."""
     symphony = files.symphony_config.value if isinstance(files.symphony_config, Seen) else None
-    found = {symphony.ui_port or DEFAULT_UI_PORT} if symphony is not None else set[int]()
+    ports = {symphony.ui_port or DEFAULT_UI_PORT} if symphony is not None else set[int]()
     if isinstance(files.nats_config, Seen):
         config = files.nats_config.value
         listeners = (config.client, config.websocket, config.cluster.listen if config.cluster is not None else None)
-        found |= {each.port for each in listeners if each is not None and each.port > 0}
-    return found
+        ports |= {listener.port for listener in listeners if listener is not None and listener.port > 0}
+    return ports
 
 
 def _refusing_port(stack: contextlib.AsyncExitStack) -> int:
@@ -117,38 +134,57 @@ def _refusing_port(stack: contextlib.AsyncExitStack) -> int:
     return int(closed.getsockname()[1])
 
 
-async def _forward(
+async def _forward_pod(
     node: NodeDirectory,
-    configured: set[int],
+    configured_ports: set[int],
     hosts: NodeHosts,
     environment: Mapping[str, str],
     deadline: Deadline,
     stack: contextlib.AsyncExitStack,
     *,
     pod: Pod | None,
-) -> Sequence[tuple[int, str, int]] | Missing:
-    """Forward the ports of one pod, and return them as ``Container.ports``."""
+) -> _ForwardedPorts | Missing:
+    """Forward the ports on which a pod listens, and return them, or the reason why that failed.
+
+    A shell in the pod lists the open ports. Without one, the ``configured_ports`` are forwarded instead.
+    """
     host = node.host
     if not isinstance(host, ContainerHost):
         return ()
     try:
-        listening = await hosts.remote(node, host).listening_ports(deadline)
+        listening_ports = await hosts.remote(node, host).listening_ports(deadline)
     except UnreachedError as error:
         if pod is not None and pod.waiting:
             # nothing listens in a container that does not run
-            return () if configured else Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
-        if pod is None or not configured:
+            return () if configured_ports else Missing.of(Reason.NO_CONNECTION, f"pod {pod.name}", pod.waiting)
+        if pod is None or not configured_ports:
             return error.missing
-        # a connection to a closed port ends kubectl with all its ports, and only a shell can list the open ones
-        each_alone = (forward_ports(host, (port,), environment, deadline, stack) for port in sorted(configured))
-        results = await asyncio.gather(*each_alone)
-        opened = [port for each in results if not isinstance(each, Missing) for port in each]
-        return next((each for each in results if isinstance(each, Missing)), opened)
+        return await _forward_separately(host, sorted(configured_ports), environment, deadline, stack)
     except TimeoutError:
         return Missing.of(Reason.TIMED_OUT, node.place, "while reading the open ports")
-    # with hostNetwork, all ports of the machine are listed
-    ports = sorted(listening, key=lambda port: (port not in configured, port))[:_MAX_PORTS]
+    # with hostNetwork, all ports of the machine are listed, so the configured ones come first
+    ports = sorted(listening_ports, key=lambda port: (port not in configured_ports, port))[:_MAX_PORTS]
     return await forward_ports(host, ports, environment, deadline, stack) if ports else ()
+
+
+async def _forward_separately(
+    host: ContainerHost,
+    ports: Sequence[int],
+    environment: Mapping[str, str],
+    deadline: Deadline,
+    stack: contextlib.AsyncExitStack,
+) -> _ForwardedPorts | Missing:
+    """Forward each port with its own kubectl, and return all of them, or the first failure.
+
+    This is for ports that may be closed: a connection to a closed port ends kubectl with all its ports.
+    """
+    results = await asyncio.gather(*(forward_ports(host, (port,), environment, deadline, stack) for port in ports))
+    forwarded: list[tuple[int, str, int]] = []
+    for result in results:
+        if isinstance(result, Missing):
+            return result
+        forwarded += result
+    return forwarded
 
 
 async def forward_ports(
@@ -157,23 +193,35 @@ async def forward_ports(
     environment: Mapping[str, str],
     deadline: Deadline,
     stack: contextlib.AsyncExitStack,
-) -> Sequence[tuple[int, str, int]] | Missing:
-    """Forward ports of a pod until the stack ends; return each as (port in the pod, host here, port here)."""
+) -> _ForwardedPorts | Missing:
+    """Start ``kubectl port-forward``, which runs until the ``stack`` ends, and wait until it has opened all ports.
+
+    Return each port as (port in the pod, local host, local port), or the reason why kubectl failed.
+    """
     program = shutil.which("kubectl", path=environment.get("PATH")) or "kubectl"
-    wanted = (f":{port}" for port in ports)
-    command = (program, "port-forward", "-n", host.namespace, f"--address={_LOOPBACK}", f"pod/{host.host}", *wanted)
+    port_specs = (f":{port}" for port in ports)  # kubectl chooses a free local port for each
+    command = (program, "port-forward", "-n", host.namespace, f"--address={_LOOPBACK}", f"pod/{host.host}", *port_specs)
     process = await stack.enter_async_context(child_process(command, environment, stderr=asyncio.subprocess.PIPE))
-    found: list[tuple[int, str, int]] = []
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(deadline.remaining):
-            while len(found) < len(ports) and process.stdout is not None and (line := await process.stdout.readline()):
-                if match := _FORWARDING.match(line):
-                    found.append((int(match[2]), _LOOPBACK, int(match[1])))
-            if len(found) == len(ports):
-                return found
-            errors = (await process.stderr.read(16_384) if process.stderr is not None else b"").decode(
-                "utf-8", "replace"
-            )
+            forwarded = await _read_forwarded_ports(process.stdout, len(ports))
+            if len(forwarded) == len(ports):
+                return forwarded
+            error_output = await process.stderr.read(16_384) if process.stderr is not None else b""
+            errors = error_output.decode("utf-8", "replace")
             why = f"kubectl port-forward failed: {harmless_line(errors)}"
             return missing_permission(host.url, errors) or Missing.of(Reason.NO_CONNECTION, host.url, why)
     return Missing.of(Reason.TIMED_OUT, host.url, "during kubectl port-forward")
+
+
+async def _read_forwarded_ports(output: asyncio.StreamReader | None, count: int) -> _ForwardedPorts:
+    """Read the output of kubectl until it has announced ``count`` ports, or has ended."""
+    forwarded: list[tuple[int, str, int]] = []
+    while output is not None and len(forwarded) < count:
+        line = await output.readline()
+        if not line:
+            break
+        if match := _FORWARDING.match(line):
+            local_port, pod_port = map(int, match.groups())
+            forwarded.append((pod_port, _LOOPBACK, local_port))
+    return forwarded

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
 from symphony_doctor.formats.services.kubernetes_objects import ClaimObject
 from symphony_doctor.formats.services.stateful_sets import StatefulSetObject
@@ -16,7 +17,7 @@ from symphony_doctor.sources.kubernetes.discovery import Kubectl
 
 
 def why_no_pods(namespace: str, kubectl: Kubectl) -> str:
-    """Return a message with the way back for each such StatefulSet; empty if none is found.
+    """Return advice on how to scale up each StatefulSet of Symphony that has 0 replicas; empty if there is none.
 
     Without a ``namespace``, search that of the current context, then all.
     """
@@ -27,7 +28,7 @@ def why_no_pods(namespace: str, kubectl: Kubectl) -> str:
             continue
         stopped = [workload for workload in listed if workload.spec.replicas == 0 and _may_run_symphony(workload)]
         if stopped:
-            return "\n".join(line for workload in stopped for line in _way_back(workload, kubectl))
+            return "\n".join(chain.from_iterable(_advice_lines(workload, kubectl) for workload in stopped))
     return ""
 
 
@@ -38,7 +39,8 @@ def _may_run_symphony(workload: StatefulSetObject) -> bool:
     return any(map(SYMPHONY.search, names))
 
 
-def _way_back(workload: StatefulSetObject, kubectl: Kubectl) -> Iterator[str]:
+def _advice_lines(workload: StatefulSetObject, kubectl: Kubectl) -> Iterator[str]:
+    """Yield the lines that tell how to scale a StatefulSet up again. Its volume claims show its former size."""
     name = workload.metadata.name
     namespace = workload.metadata.namespace
     yield f"No pod runs: spec.replicas of StatefulSet {name} in namespace {namespace} is 0."
