@@ -17,8 +17,8 @@ from symphony_doctor.sources.logs.files import Mask, read
 from symphony_doctor.sources.logs.outputs import Outputs
 from symphony_doctor.sources.remote.container_host import ContainerHost, container_failure
 
-_LINES: Final = 50_000
-_FEWER_LINES: Final = 2_000
+_MAX_LINES: Final = 50_000
+_MAX_LINES_IF_SLOW: Final = 2_000
 
 
 async def collect_output(
@@ -36,44 +36,68 @@ async def collect_output(
 
     The text is added to ``outputs``. Of a log that ``is_slow``, fewer lines are requested.
     """
-    named = (f"--container={host.container}",) if host.container else ()
-    options = ("--namespace", host.namespace, *named) if host.is_pod else ()
-    most_lines = _FEWER_LINES if is_slow else _LINES
-    asked = (host.program, "logs", f"--tail={most_lines}", *options, host.host)
-    # a container of Docker keeps its log when it starts again
-    commands = (asked, (*asked, "--previous")) if host.is_pod and not is_first else (asked,)
+    max_lines = _MAX_LINES_IF_SLOW if is_slow else _MAX_LINES
+    commands = _log_commands(host, max_lines, is_first=is_first)
     title = f"{host.program} logs"
     try:
-        answers = await asyncio.gather(*(_output_of(each, environment, title, deadline) for each in commands))
+        answers = await asyncio.gather(*(_output_of(command, environment, title, deadline) for command in commands))
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
-    first = answers[0]
+    # each successful output is treated as a file whose name is the command
     contents = {
         Path(" ".join(command)): answer.output + answer.errors.encode()
         for command, answer in zip(commands, answers, strict=True)
         if isinstance(answer, Answer) and not answer.status
     }
     if not contents:
-        if isinstance(first, str):
-            return Missing.of(Reason.NO_CONNECTION, host.url, first)
-        return container_failure(host, host.url, first.errors, first.status)
+        failure = answers[0]
+        if isinstance(failure, str):
+            return Missing.of(Reason.NO_CONNECTION, host.url, failure)
+        return container_failure(host, host.url, failure.errors, failure.status)
+
     outputs.contents.update(contents)
-    is_tail = any(content.count(b"\n") >= most_lines for content in contents.values())
-    reading = partial(read, tuple(contents), mask, deadline, mixed=False, utc=True, files=outputs, since=since)
+    is_tail = any(content.count(b"\n") >= max_lines for content in contents.values())
+    parse = partial(
+        read,
+        tuple(contents),
+        mask,
+        deadline,
+        mixed=False,
+        utc=True,
+        files=outputs,
+        since=since,
+        lacks_older_lines=is_tail,
+    )
     try:
-        logs = await run_in_thread(partial(reading, lacks_older_lines=is_tail), deadline)
+        logs = await run_in_thread(parse, deadline)
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
     if isinstance(logs, Missing) and logs.reason is Reason.INVALID:
         # the usual advice is about files that a person has given
-        return Missing.of(Reason.INVALID, logs.where, f"`{' '.join(asked)}` prints no line of the server")
+        return Missing.of(Reason.INVALID, logs.where, f"`{' '.join(commands[0])}` prints no line of the server")
     return logs
+
+
+def _log_commands(host: ContainerHost, max_lines: int, *, is_first: bool) -> list[tuple[str, ...]]:
+    """Return the command that prints a container's log, and for a restarted pod also that for its previous log."""
+    options = [f"--tail={max_lines}"]
+    if host.is_pod:
+        options += ("--namespace", host.namespace)
+        if host.container:
+            options.append(f"--container={host.container}")
+    command = (host.program, "logs", *options, host.host)
+    # a container of Docker keeps its log when it starts again
+    has_previous_log = host.is_pod and not is_first
+    return [command, (*command, "--previous")] if has_previous_log else [command]
 
 
 async def _output_of(
     command: tuple[str, ...], environment: Mapping[str, str], title: str, deadline: Deadline
 ) -> Answer | str:
-    """Return the result of a program, or an error message. Its output is progress. Raises ``TimeoutError``."""
+    """Run a command, and return its status and the end of its output, or a message if it cannot be started.
+
+    Each output counts as progress for the ``deadline``. Raises ``TimeoutError``.
+    """
 
     async def receive(pipe: asyncio.StreamReader | None) -> bytes:
         received = bytearray()
@@ -88,6 +112,6 @@ async def _output_of(
             output, errors = await asyncio.gather(receive(process.stdout), receive(process.stderr))
             return Answer(await process.wait(), output, errors.decode("utf-8", "replace"))
     except TimeoutError:
-        raise
+        raise  # it is an OSError too
     except OSError as error:
         return f"cannot run {title}: {(error.strerror or 'unknown error').lower()}"

@@ -10,7 +10,7 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -62,18 +62,16 @@ async def with_corrections(
     if isinstance(logs, Missing) or isinstance(node.host, ContainerHost) or not any(map(_has_failure, logs.value)):
         return logs
     files = hosts.files(node)
-    found = logs.value
-    ports: frozenset[int] | None = None
+    node_logs = logs.value
 
-    def mark() -> tuple[Log, ...]:
-        host = Corrections(node, read, files, ports)
-        return tuple(host.mark(log) if _has_failure(log) else log for log in found)
+    def mark_logs(ports: frozenset[int] | None) -> tuple[Log, ...]:
+        corrections = Corrections(node, read, files, ports)
+        return tuple(corrections.mark(log) if _has_failure(log) else log for log in node_logs)
 
+    has_port_clash = any(log.fatal is not None and log.fatal.reason is FatalReason.ADDRESS_IN_USE for log in node_logs)
     try:
-        if any(log.fatal is not None and log.fatal.reason is FatalReason.ADDRESS_IN_USE for log in found):
-            remote = hosts.remote(node, node.host) if node.host is not None else None
-            ports = await remote.listening_ports(deadline) if remote is not None else _local_ports()
-        return replace(logs, value=await files.settle(mark, deadline))
+        ports_in_use = await _listening_ports(node, hosts, deadline) if has_port_clash else None
+        return replace(logs, value=await files.settle(partial(mark_logs, ports_in_use), deadline))
     except (UnreachedError, TimeoutError):
         return logs
 
@@ -86,6 +84,13 @@ def _is_denial(event: LogEvent) -> bool:
     return event.kind is LogKind.STORE and event.about == FatalReason.PERMISSION
 
 
+async def _listening_ports(node: NodeDirectory, hosts: NodeHosts, deadline: Deadline) -> frozenset[int]:
+    """Return the TCP ports on which something listens on the host of a node."""
+    if node.host is None:
+        return _local_ports()
+    return await hosts.remote(node, node.host).listening_ports(deadline)
+
+
 def _local_ports() -> frozenset[int]:
     """Return the TCP ports on which something listens on this machine; none if they are unknown."""
     ports: set[int] = set()
@@ -94,6 +99,7 @@ def _local_ports() -> frozenset[int]:
             table = Path("/proc/net", name).read_text(encoding="ascii", errors="replace")
         except OSError:
             continue
+        # each line has the local address with its port in hexadecimal, the remote address, and the state: 0A is LISTEN
         ports.update(int(port, 16) for port in re.findall(r"(?m)^ *\d+: \w+:([0-9A-F]{4}) \S+ 0A ", table))
     return frozenset(ports)
 
@@ -114,17 +120,21 @@ class Corrections:
         self._base = Path(working or node.directory)
 
     def mark(self, log: Log) -> Log:
-        """Return a log with ``is_corrected`` in its fatal line and in its complaints about permissions."""
-        offset = self._zone_offset(log)
+        """Return the log with ``is_corrected`` set in its fatal line and in its errors about permissions.
+
+        A failure can only count as corrected by a change after its line was written.
+        """
+        zone_offset = self._zone_offset(log)
         fatal = log.fatal
         if fatal is not None and fatal.at is not None:
-            fatal = replace(fatal, is_corrected=self._is_corrected(fatal, _end_of(fatal.at) + offset))
+            failed_at = _end_of(fatal.at) + zone_offset
+            fatal = replace(fatal, is_corrected=self._is_corrected(fatal, failed_at))
         events = []
         for event in log.events:
             if _is_denial(event) and event.first_at is not None:
-                # a running server repeats the error of a replica that it has given up
-                is_corrected = self._is_permitted(event.text, _end_of(event.first_at) + offset)
-                events.append(replace(event, is_corrected=is_corrected))
+                # the first line counts, because a running server repeats the error of a replica that it has given up
+                failed_at = _end_of(event.first_at) + zone_offset
+                events.append(replace(event, is_corrected=self._is_permitted(event.text, failed_at)))
             else:
                 events.append(event)
         return replace(log, fatal=fatal, events=tuple(events))
@@ -137,17 +147,21 @@ class Corrections:
         return round((written_at - log.last_at) / _ZONE_STEP) * _ZONE_STEP
 
     def _is_corrected(self, fatal: FatalLine, since: float) -> bool:
+        """Tell whether the cause of a fatal line was removed after the time ``since``."""
         if fatal.reason is FatalReason.PERMISSION and not fatal.is_about_listening:
             return self._is_permitted(fatal.text, since)
         if fatal.reason is FatalReason.SNAPSHOT:
-            return self._has_changed(self._snapshots(), since)
-        if fatal.reason is FatalReason.ADDRESS_IN_USE and self._ports and fatal.port not in {None, *self._ports}:
+            return self._has_changed(self._snapshot_paths(), since)
+        is_port_free = self._ports and fatal.port is not None and fatal.port not in self._ports
+        if fatal.reason is FatalReason.ADDRESS_IN_USE and is_port_free:
             return True
-        if fatal.reason not in _SET_IN_CONFIGURATION and not fatal.is_about_listening:
+        depends_on_configuration = fatal.reason in _SET_IN_CONFIGURATION or fatal.is_about_listening
+        if not depends_on_configuration:
             return False
-        return self._has_changed([self._node.nats_config, *self._named(fatal.text)[:1]], since)
+        file_in_line = self._existing_paths_in(fatal.text)[:1]
+        return self._has_changed([self._node.nats_config, *file_in_line], since)
 
-    def _snapshots(self) -> list[Path]:
+    def _snapshot_paths(self) -> list[Path]:
         """Return the snapshots of the meta group and their directory, else the nearest existing parent."""
         account = self._config.system_account if self._config is not None else None
         if self._store is None or account is None:
@@ -164,38 +178,51 @@ class Corrections:
         store = self._store
         if store is None:
             return False
-        above = self._existing(store)
-        named = self._named(text)
-        inside = [*above[:1], *self._directories, *(path for path in named if path.is_relative_to(store))]
-        rights = dict.fromkeys((*above, *named), _SEARCH)
-        rights |= dict.fromkeys(named[:1], _READ) | dict.fromkeys(inside, _READ_WRITE)
-        entries = {path: self._files.entry(self._files.resolve(path)) for path in rights}
-        has_changed = self._has_changed([*inside, *above[1:2], *named[:2]], since)
-        owner = entries[above[0]] if above else None
-        if owner is None or owner.user == 0:
-            return False
+        # both lists begin with the deepest path that exists, and continue with its parents
+        store_and_parents = self._existing(store)
+        failed_and_parents = self._existing_paths_in(text)
+        in_store = [
+            *store_and_parents[:1],
+            *self._store_directories,
+            *(path for path in failed_and_parents if path.is_relative_to(store)),
+        ]
+        required_rights = dict.fromkeys((*store_and_parents, *failed_and_parents), _SEARCH)
+        required_rights |= dict.fromkeys(failed_and_parents[:1], _READ)
+        required_rights |= dict.fromkeys(in_store, _READ_WRITE)
+        entries = {path: self._files.entry(self._files.resolve(path)) for path in required_rights}
+
+        store_parent = store_and_parents[1:2]
+        failed_with_parent = failed_and_parents[:2]
+        has_changed = self._has_changed([*in_store, *store_parent, *failed_with_parent], since)
+        store_entry = entries[store_and_parents[0]] if store_and_parents else None
+        if store_entry is None or store_entry.user == 0:
+            return False  # the server's user is unknown: it is not root, because it was denied access
         # an entry without a description was deleted meanwhile
-        return has_changed and all(_permits(entry, owner, rights[path]) for path, entry in entries.items() if entry)
+        return has_changed and all(
+            _permits(entry, store_entry, required_rights[path]) for path, entry in entries.items() if entry
+        )
 
     @cached_property
-    def _directories(self) -> list[Path]:
+    def _store_directories(self) -> list[Path]:
         """The upper levels of the store. Most lines about a wrong owner do not name the directory."""
-        found: list[Path] = []
+        directories: list[Path] = []
         level = [self._store] if self._store is not None else []
         for _ in range(_LEVELS):
             level = [path for path in self._children(level) if self._files.kind(path) == "directory"]
-            found += level
-        return found
+            directories += level
+        return directories
 
     def _children(self, directories: Iterable[Path]) -> list[Path]:
-        def every() -> Iterator[Path]:
+        """Return the first entries of some directories, up to the limit for one level."""
+
+        def list_children() -> Iterator[Path]:
             for directory in directories:
                 names = items_of(self._files.list_directory(directory, MAX_ENTRIES))
                 yield from (directory / name for name in names if name != "lost+found")
 
-        return list(islice(every(), _MAX_DIRECTORIES))
+        return list(islice(list_children(), _MAX_DIRECTORIES))
 
-    def _named(self, text: str) -> list[Path]:
+    def _existing_paths_in(self, text: str) -> list[Path]:
         """Return the existing parts of the path in a line, the deepest first."""
         path = failed_path(text)
         return self._existing(Path(os.path.normpath(self._base / path))) if path else []
@@ -217,6 +244,11 @@ def _end_of(time: float) -> float:
 
 def _permits(entry: Entry, owner: Entry, rights: int) -> bool:
     """Tell whether the owner of the store has some rights, given as the bits for other users."""
-    wanted = rights | _SEARCH if stat.S_ISDIR(entry.mode) else rights & ~_SEARCH
-    shift = 6 if entry.user == owner.user else 3 if entry.group == owner.group else 0
-    return (entry.mode >> shift) & wanted == wanted
+    required = rights | _SEARCH if stat.S_ISDIR(entry.mode) else rights & ~_SEARCH
+    if entry.user == owner.user:
+        granted = entry.mode >> 6
+    elif entry.group == owner.group:
+        granted = entry.mode >> 3
+    else:
+        granted = entry.mode
+    return granted & required == required

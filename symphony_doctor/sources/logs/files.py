@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from datetime import UTC
+from functools import partial
 from itertools import chain
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Final
@@ -45,7 +46,7 @@ def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path 
         candidates = [Path(path)]
     else:
         candidates = [*in_copy(directory, path), Path(path)]
-    return next((each for each in candidates if files.exists(each) or rotated(each, files)), None)
+    return next((candidate for candidate in candidates if files.exists(candidate) or rotated(candidate, files)), None)
 
 
 def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
@@ -58,23 +59,24 @@ def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
     for name in names.value:
         if not name.startswith(path.name):
             continue
-        rest = name[len(path.name) :]
-        rest = rest.rpartition(".")[0] if rest.endswith(SUFFIXES) else rest
-        if _BY_TIME.fullmatch(rest):
+        ending = name.removeprefix(path.name)
+        if ending.endswith(SUFFIXES):
+            ending, _, _compression = ending.rpartition(".")
+        if _BY_TIME.fullmatch(ending):
             by_time.append(name)
-        elif numbered := _BY_NUMBER.fullmatch(rest):
+        elif numbered := _BY_NUMBER.fullmatch(ending):
             by_number.append((int(numbered[1]), name))
-    newest = [*sorted(by_time, reverse=True), *(name for _, name in sorted(by_number))]
-    return tuple(path.parent / name for name in newest[:_MAX_FILES])
+    newest_first = [*sorted(by_time, reverse=True), *(name for _, name in sorted(by_number))]
+    return tuple(path.parent / name for name in newest_first[:_MAX_FILES])
 
 
-_AT_ONCE: Final = 2.0
+_WRITTEN_WITHIN_SECONDS: Final = 2.0
 """Seconds within which a server has written a line; its time is read in whole seconds."""
 
 BUDGET: Final = 16 * 1024 * 1024
 """Most bytes that are read from the end of one log, unpacked and including its rotated files."""
 
-_FETCHED: Final = 2 * BUDGET
+_MAX_REMOTE_HISTORY_BYTES: Final = 2 * BUDGET
 """The byte limit for the history of a remote log, which is held in memory. A local history has no limit."""
 
 Mask = Callable[[str], str]
@@ -97,30 +99,35 @@ async def collect_own(
     *,
     since: float | None = None,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the log that a node's nats.config names. Whatever cannot be read is missing with its reason."""
+    """Read the log that a node's nats.config names, with its rotated files, or return why it cannot be read.
+
+    A relative path counts from ``directory``. With ``since`` (Unix seconds), read only the history from that time
+    on.
+    """
     if isinstance(config, Missing):
         return Missing.of(Reason.NO_LOG, config.where, "the path of the log is unknown")
-    named = config.value.log_file
-    lacking = config.value.lacking("logfile") if named is None else None
-    if lacking is not None:
-        return Missing.of(Reason.NO_LOG, config.where, lacking.why)
-    if named is None or not named.value:
+    setting = config.value.log_file
+    why_unknown = config.value.lacking("logfile") if setting is None else None
+    if why_unknown is not None:
+        return Missing.of(Reason.NO_LOG, config.where, why_unknown.why)
+    if setting is None or not setting.value:
         return Missing.of(Reason.NO_LOG, config.where, "nats.config has no logfile: journalctl or docker has the log")
-    utc = any(each.key == "logtime_utc" and each.shown == "true" for each in config.value.settings)
+    log_name = setting.value
+    utc = any(option.key == "logtime_utc" and option.shown == "true" for option in config.value.settings)
 
-    def own() -> Evidence[tuple[Log, ...]]:
-        path = locate(directory, named.value, files)
+    def locate_and_read() -> Evidence[tuple[Log, ...]]:
+        path = locate(directory, log_name, files)
         if path is None or files.kind(path) not in {"file", None}:
             expected = f"in {directory}" if path is None else "a file"
-            return Missing.of(Reason.NO_LOG, named.value, f"the log {named.value} from nats.config is not {expected}")
+            return Missing.of(Reason.NO_LOG, log_name, f"the log {log_name} from nats.config is not {expected}")
         return read((path, *rotated(path, files)), mask, deadline, mixed=False, utc=utc, files=files, since=since)
 
     try:
-        return await files.settle(own, deadline)
+        return await files.settle(locate_and_read, deadline)
     except UnreachedError as error:
-        return log_failure(error, named.value)
+        return log_failure(error, log_name)
     except TimeoutError:
-        return Missing.of(Reason.LOG_TIMED_OUT, detail=named.value)
+        return Missing.of(Reason.LOG_TIMED_OUT, detail=log_name)
 
 
 def log_failure(error: UnreachedError, name: str) -> Missing:
@@ -149,63 +156,91 @@ def read(
     since: float | None = None,
     lacks_older_lines: bool = False,
 ) -> Evidence[tuple[Log, ...]]:
-    """Read the end of a log that is in these files, the newest first. Raises ``TimeoutError``.
+    """Read the end of a log that is in the files ``paths``, the newest first. Raises ``TimeoutError``.
 
     With ``since`` (Unix seconds), read only its history, but back to the first file that ends before that time.
-    ``lacks_older_lines`` is for the output of a program that has stopped at a limit.
+    A ``mixed`` log can have the lines of several services. ``lacks_older_lines`` is for the output of a program that
+    has stopped at a limit.
     """
-    files.prepare_logs(paths, BUDGET if since is None else _FETCHED)
-    parts: list[LogPart] = []
-    seen: set[tuple[int, int]] = set()
-    left = BUDGET
-    truncated = lacks_older_lines
-    changed_at: float | None = None
+    files.prepare_logs(paths, BUDGET if since is None else _MAX_REMOTE_HISTORY_BYTES)
     with ExitStack() as stack:
-        for path in paths:
-            if (left <= 0) if since is None else any(_reaches(each, since) for each in parts):
-                truncated = True
-                break
-            try:
-                log = files.open_log(path)
-                stack.callback(log.close)
-                # a file that was rotated meanwhile is there under two names
-                if not log.is_regular or log.identity in seen:
-                    continue
-                seen.add(log.identity)
-                part, size, whole = log_part_of(path, log, left, deadline) if since is None else whole_log(path, log)
-            except TimeoutError:
-                raise
-            except (OSError, ValueError) as error:
-                missing = read_failure(error, str(path), "a file")
-                if path == paths[0] and not missing.is_absence:
-                    return missing
-                # rotated away or unreadable; the other files are still worth reading
-                truncated = True
+        opened = _open_parts(paths, files, deadline, since, stack)
+        if isinstance(opened, Missing):
+            return opened
+        truncated = lacks_older_lines or opened.is_truncated
+        logs = _parse_parts(
+            opened.parts, paths[0], mask, deadline, mixed=mixed, utc=utc, truncated=truncated, since=since
+        )
+    changed_at = opened.changed_at
+    if isinstance(logs, Missing) or mixed or changed_at is None:
+        return logs
+    return replace(logs, value=tuple(replace(log, is_original=_is_original(log, changed_at)) for log in logs.value))
+
+
+class _OpenParts(Struct):
+    """The ``parts`` of a log's files that are read, the newest first."""
+
+    parts: list[LogPart] = []
+    is_truncated: bool = False
+    """older lines exist, or may exist"""
+    changed_at: float | None = None
+    """when the newest file was last changed; ``None`` if it was not opened"""
+
+
+def _open_parts(
+    paths: tuple[Path, ...], files: LogFiles, deadline: Deadline, since: float | None, stack: ExitStack
+) -> _OpenParts | Missing:
+    """Open the files of a log, the newest first, until the budget is used up or the time ``since`` is reached.
+
+    Return the reason if the newest file exists and cannot be read, or if no file can. ``stack`` closes the files.
+    """
+    opened = _OpenParts()
+    identities: set[tuple[int, int]] = set()
+    bytes_left = BUDGET
+    for path in paths:
+        is_newest = path == paths[0]
+        has_enough = bytes_left <= 0 if since is None else any(_ends_history(part, since) for part in opened.parts)
+        if has_enough:
+            opened.is_truncated = True
+            break
+        try:
+            log = files.open_log(path)
+            stack.callback(log.close)
+            # a file that was rotated meanwhile is there under two names
+            if not log.is_regular or log.identity in identities:
                 continue
-            parts.append(part)
-            if path == paths[0]:
-                changed_at = log.changed_at
-            left -= size
-            truncated = truncated or not whole
-        if not parts:
-            return Missing.of(Reason.WRONG_KIND, str(paths[0]), "missing or not a file")
-        found = _digest(parts, paths[0], mask, deadline, mixed=mixed, utc=utc, truncated=truncated, since=since)
-    if isinstance(found, Missing) or mixed or changed_at is None:
-        return found
-    return replace(found, value=tuple(replace(log, is_original=_is_original(log, changed_at)) for log in found.value))
+            identities.add(log.identity)
+            selected = log_part_of(path, log, bytes_left, deadline) if since is None else whole_log(path, log)
+        except TimeoutError:
+            raise  # it is an OSError too
+        except (OSError, ValueError) as error:
+            failure = read_failure(error, str(path), "a file")
+            if is_newest and not failure.is_absence:
+                return failure
+            # rotated away or unreadable; the other files are still worth reading
+            opened.is_truncated = True
+            continue
+        opened.parts.append(selected.part)
+        opened.is_truncated |= not selected.is_whole
+        bytes_left -= selected.size
+        if is_newest:
+            opened.changed_at = log.changed_at
+    if not opened.parts:
+        return Missing.of(Reason.WRONG_KIND, str(paths[0]), "missing or not a file")
+    return opened
 
 
-def _reaches(part: LogPart, since: float) -> bool:
+def _ends_history(part: LogPart, since: float) -> bool:
     """Tell whether older files are useless: this part ends before ``since``, or its beginning is missing."""
     return part.offset > 0 or (part.size > 0 and 0 < part.written_at < since)
 
 
 def _is_original(log: Log, changed_at: float) -> bool:
     """Tell whether the file was last changed when its last line was written: that of a copy was changed later."""
-    return log.last_at is not None and abs(changed_at - log.last_at) < _AT_ONCE
+    return log.last_at is not None and abs(changed_at - log.last_at) < _WRITTEN_WITHIN_SECONDS
 
 
-def _digest(
+def _parse_parts(
     parts: list[LogPart],
     path: Path,
     mask: Mask,
@@ -216,23 +251,26 @@ def _digest(
     truncated: bool,
     since: float | None,
 ) -> Evidence[tuple[Log, ...]]:
+    """Parse the parts of the log at ``path``, and return the result, or why it is not the log of a server.
+
+    If parsing takes more than half of the time, only the newest lines are parsed. Raises ``TimeoutError`` if even
+    these take too long.
+    """
     from symphony_doctor.formats.logs.digest import LogDigest  # noqa: PLC0415 - only where there is a log
 
-    def new() -> LogDigest:
-        return LogDigest(str(path), mask, mixed=mixed, only_history=since is not None)
-
-    digest = new()
+    new_digest = partial(LogDigest, str(path), mask, mixed=mixed, only_history=since is not None)
+    digest = new_digest()
     read_at = time.time()
-    if not _fed(digest, parts, deadline, spare=deadline.remaining / 2, utc=utc):
-        # half of the time is used, so start again with only the newest lines, which matter most
-        digest = new()
+    if not _feed_in_time(digest, parts, deadline, spare_seconds=deadline.remaining / 2, utc=utc):
+        # start again with only the newest lines, which matter most
+        digest = new_digest()
         truncated = True
-        if not _fed(digest, [parts[0].tail()], deadline, spare=0.0, utc=utc):
+        if not _feed_in_time(digest, [parts[0].tail()], deadline, spare_seconds=0.0, utc=utc):
             raise TimeoutError
     logs = digest.result(truncated=truncated)
     if not logs:
         return Missing.of(Reason.NO_LOG, str(path), f"{path} is empty")
-    if all(log.last_at is None and not (log.events or log.fatal) and log.quorum_at is None for log in logs):
+    if not any(map(_has_server_lines, logs)):
         why = (
             f"{path} has no lines with a time. Expected the log of nats-server, or the output of `journalctl -ao json` "
             "or `docker compose logs -t`"
@@ -241,8 +279,18 @@ def _digest(
     return Seen(logs, str(path), read_at=read_at)
 
 
-def _fed(digest: LogDigest, parts: list[LogPart], deadline: Deadline, *, spare: float, utc: bool) -> bool:
-    """Read the parts, the oldest first; give up where no more than ``spare`` seconds are left."""
+def _has_server_lines(log: Log) -> bool:
+    """Tell whether a log has a line with a time, or any line that was recognised."""
+    return log.last_at is not None or bool(log.events or log.fatal) or log.quorum_at is not None
+
+
+def _feed_in_time(
+    digest: LogDigest, parts: list[LogPart], deadline: Deadline, *, spare_seconds: float, utc: bool
+) -> bool:
+    """Feed the parts to the ``digest``, the oldest first, and return whether all were fed.
+
+    Give up as soon as no more than ``spare_seconds`` are left. A single file with the newest line first is reversed.
+    """
     from symphony_doctor.formats.logs.lines import (  # noqa: PLC0415 - only where there is a log
         Clock,
         has_labels,
@@ -252,17 +300,20 @@ def _fed(digest: LogDigest, parts: list[LogPart], deadline: Deadline, *, spare: 
 
     for part in reversed(parts):
         clock = Clock(UTC if utc else None, part.written_at)
-        blocks = part.blocks(part.offset)
-        first = next(blocks, b"")
-        lines = 0
-        if len(parts) == 1 and part.offset == 0 and is_newest_first(first, clock):
-            turned = b"".join((first, *blocks)).splitlines()[::-1]
-            first = b"\n".join((*turned, b""))
-            lines = len(turned)
-        digest.begin(str(part.path), part.offset, clock, reversed_lines=lines)
-        every = chain((first,), blocks)
-        for block in with_labels(every) if has_labels(first) else every:
-            if deadline.remaining <= spare:
+        later_blocks = part.blocks(part.offset)
+        first_block = next(later_blocks, b"")
+        reversed_count = 0
+        is_whole_log = len(parts) == 1 and part.offset == 0
+        if is_whole_log and is_newest_first(first_block, clock):
+            lines = b"".join((first_block, *later_blocks)).splitlines()
+            first_block = b"\n".join((*reversed(lines), b""))
+            reversed_count = len(lines)
+        digest.begin(str(part.path), part.offset, clock, reversed_lines=reversed_count)
+        blocks: Iterable[bytes] = chain((first_block,), later_blocks)
+        if has_labels(first_block):
+            blocks = with_labels(blocks)
+        for block in blocks:
+            if deadline.remaining <= spare_seconds:
                 return False
             digest.feed(block)
     return True

@@ -36,15 +36,14 @@ async def collect_journald(
 ) -> Evidence[tuple[Log, ...]]:
     """Read the newest entries of a unit, on a ``remote`` host or on this machine. The text is added to ``outputs``.
 
-    Without a unit, read those of the kernel. ``limits`` are for journalctl, and ``seconds`` is the timeout of its host.
-    ``since`` is as in ``read``.
+    Without a unit, read those of the kernel. ``limits`` are for journalctl, and ``seconds`` is the timeout of its
+    host. With ``since`` (Unix seconds), read the history from that time on, for which more entries are requested.
     """
     name = Path(f"journalctl --unit {unit}" if unit else "journalctl _TRANSPORT=kernel")
-    selection = journald.KERNEL if not unit else journald.RECENT if since is None else journald.LONG
-    if since is None:
-        selection = replace(selection, silent_seconds=math.ceil(limits.silent), output_seconds=math.ceil(limits.output))
+    selection = _select_entries(unit, limits, since)
 
-    def digest(output: bytes, deadline: Deadline) -> Evidence[tuple[Log, ...]]:
+    def parse(output: bytes, deadline: Deadline) -> Evidence[tuple[Log, ...]]:
+        """Convert the output of journalctl to logs. Raises ``TimeoutError`` if it was stopped before any entry."""
         is_cut_off = output.rstrip().endswith(journald.CUT_OFF)
         outputs.contents[name] = journald.journald_lines(output)
         if not outputs.contents[name]:
@@ -59,27 +58,39 @@ async def collect_journald(
 
     try:
         if remote is None:
-            output = await _local(unit, selection, environment)
+            output = await _run_locally(unit, selection, environment)
         else:
             # the host stops journalctl itself, which keeps the connection usable
-            silent = selection.silent_seconds + seconds
-            answered = Deadline.when_stalled(silent, silent + selection.output_seconds)
-            output = await remote.settle(partial(remote.journald, unit, selection), answered)
-        parsed = Deadline.when_stalled(seconds)
-        return await run_in_thread(partial(digest, output, parsed), parsed)
+            silent_seconds = selection.silent_seconds + seconds
+            host_deadline = Deadline.when_stalled(silent_seconds, silent_seconds + selection.output_seconds)
+            output = await remote.settle(partial(remote.journald, unit, selection), host_deadline)
+        parse_deadline = Deadline.when_stalled(seconds)
+        return await run_in_thread(partial(parse, output, parse_deadline), parse_deadline)
     except UnreachedError as error:
         return log_failure(error, str(name))
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=str(name))
 
 
-async def _local(unit: str, selection: journald.Selection, environment: Mapping[str, str]) -> bytes:
-    """Return the output of journalctl within the limits of the selection, and ``CUT_OFF`` if time ran out."""
+def _select_entries(unit: str, limits: LogLimits, since: float | None) -> journald.Selection:
+    """Choose the entries to request, and the time for them. The ``limits`` do not apply to a history."""
+    if since is not None:
+        return journald.LONG if unit else journald.KERNEL
+    selection = journald.RECENT if unit else journald.KERNEL
+    return replace(selection, silent_seconds=math.ceil(limits.silent), output_seconds=math.ceil(limits.output))
+
+
+async def _run_locally(unit: str, selection: journald.Selection, environment: Mapping[str, str]) -> bytes:
+    """Run journalctl on this machine, and return its output within the limits of the ``selection``.
+
+    The output ends with ``CUT_OFF`` if time ran out. It is empty if journalctl cannot be run.
+    """
     program = shutil.which("journalctl", path=environment.get("PATH"))
     output = bytearray()
     if program is None:
         return b""
-    command = (program, *([f"--unit={unit}"] if unit else []), *selection.options)
+    unit_options = [f"--unit={unit}"] if unit else []
+    command = (program, *unit_options, *selection.options)
     deadline = Deadline.when_stalled(selection.silent_seconds, selection.silent_seconds + selection.output_seconds)
     ends_at = math.inf
     try:
@@ -88,6 +99,7 @@ async def _local(unit: str, selection: journald.Selection, environment: Mapping[
             while pipe is not None and (block := await pipe.read(selection.most_bytes - len(output))):
                 output += block
                 deadline.note_progress()
+                # the time for the output counts from its first block
                 ends_at = min(ends_at, time.monotonic() + selection.output_seconds)
                 if time.monotonic() > ends_at:
                     return b"\n".join((output, journald.CUT_OFF))

@@ -11,8 +11,8 @@ from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.instance import Instance
 from symphony_doctor.model.log import Log
 
-_LONGEST_OUTPUT: Final = 20.0
-_BRIEF: Final = 1.0
+_EXTENDED_OUTPUT_SECONDS: Final = 20.0
+_SLOW_LOG_SECONDS: Final = 1.0
 
 _RETRY_AFTER: Final = 60.0
 """Seconds after which a slow log gets its full time again."""
@@ -73,5 +73,7 @@ def _start_time(instance: Evidence[Instance]) -> float | None:
 def log_limits(seconds: float, earlier: SlowLog | None, *, extends_timeout: bool) -> LogLimits:
     """Return the limits for a timeout of ``seconds``. A slow log only gets the time for its newest lines."""
     if earlier is None:
-        return LogLimits(seconds, max(seconds, _LONGEST_OUTPUT) if extends_timeout else seconds)
-    return LogLimits(min(seconds, _BRIEF) if earlier.has_timed_out else seconds, _BRIEF, is_slow=True)
+        output_seconds = max(seconds, _EXTENDED_OUTPUT_SECONDS) if extends_timeout else seconds
+        return LogLimits(seconds, output_seconds)
+    silent_seconds = min(seconds, _SLOW_LOG_SECONDS) if earlier.has_timed_out else seconds
+    return LogLimits(silent_seconds, _SLOW_LOG_SECONDS, is_slow=True)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.log import Log
 from symphony_doctor.model.log_history import EntryKind, History
+from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.deadline import Deadline
 from symphony_doctor.sources.logs import files as log_files
 from symphony_doctor.sources.logs.corrections import with_corrections
@@ -29,6 +31,13 @@ _HISTORY_SECONDS = 600.0
 """For the whole logs of all nodes, which can have gigabytes."""
 
 
+class _NodeLogs(NamedTuple):
+    """The ``logs`` of a node. ``outputs`` has the text of those that are not files: from journald or a container."""
+
+    logs: Evidence[tuple[Log, ...]]
+    outputs: Outputs
+
+
 async def with_logs(
     request: Request,
     nodes: tuple[NodeDirectory, ...],
@@ -36,120 +45,166 @@ async def with_logs(
     hosts: NodeHosts,
     mask: Callable[[str], str],
 ) -> tuple[list[NodeFiles], list[GivenLog]]:
-    """Read the nodes' logs and the ``--log`` files. Parsing them during the network queries would delay those."""
+    """Return the ``files`` of the nodes with their logs, and the logs that were given with ``--log``.
+
+    This is a separate phase, because parsing logs during the network queries would delay those.
+    """
     if not request.read_logs:
-        return [replace(each, log=_NO_LOGS) for each in files], []
-    past = request.history_since
-    reading = request if past is None else replace(request, seconds=max(request.seconds, _HISTORY_SECONDS))
-    own, given = await asyncio.gather(
-        asyncio.gather(
-            *(_timed_log(reading, node, each, hosts, mask) for node, each in zip(nodes, files, strict=True))
-        ),
-        asyncio.gather(*(log_files.collect_given(each, mask, reading.deadline(), since=past) for each in request.logs)),
+        return without_logs(files, _NO_LOGS)
+    history_since = request.history_since
+    log_request = request
+    if history_since is not None:
+        log_request = replace(request, seconds=max(request.seconds, _HISTORY_SECONDS))
+
+    node_reads = (
+        _read_within_limits(log_request, node, node_files, hosts, mask)
+        for node, node_files in zip(nodes, files, strict=True)
     )
-    marked = await asyncio.gather(
+    given_reads = (
+        log_files.collect_given(file, mask, log_request.deadline(), since=history_since) for file in request.logs
+    )
+    results, given_logs = await asyncio.gather(asyncio.gather(*node_reads), asyncio.gather(*given_reads))
+    corrected_logs = await asyncio.gather(
         *(
-            with_corrections(log, node, node_files, hosts, request.deadline())
-            for node, node_files, (log, _) in zip(nodes, files, own, strict=True)
+            with_corrections(result.logs, node, node_files, hosts, request.deadline())
+            for node, node_files, result in zip(nodes, files, results, strict=True)
         )
     )
+
     since = request.logs_since
-    read = [replace(each, log=_recent(log, since)) for each, log in zip(files, marked, strict=True)]
+    files_with_logs = [
+        replace(node_files, log=_only_since(logs, since))
+        for node_files, logs in zip(files, corrected_logs, strict=True)
+    ]
     if request.keep_log is not None:
-        for (_, outputs), node, each in zip(own, nodes, read, strict=True):
-            for log in each.log.value if isinstance(each.log, Seen) else ():
-                request.keep_log(log, outputs if Path(log.path) in outputs.contents else hosts.files(node))
-    return read, [replace(each, logs=_recent(each.logs, since)) for each in given]
+        for node, node_files, result in zip(nodes, files_with_logs, results, strict=True):
+            for log in items_of(node_files.log):
+                source = result.outputs if Path(log.path) in result.outputs.contents else hosts.files(node)
+                request.keep_log(log, source)
+    return files_with_logs, [replace(given, logs=_only_since(given.logs, since)) for given in given_logs]
 
 
-async def _timed_log(
+async def _read_within_limits(
     request: Request, node: NodeDirectory, files: NodeFiles, hosts: NodeHosts, mask: Callable[[str], str]
-) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
-    """Read the logs of a node so that slow ones cost neither its connection, nor the time of later diagnoses."""
-    costly = request.costly_logs.get(node.place)
-    if request.reuses_costly_logs and costly is not None and costly.shows_start_of(files.instance):
-        return costly.logs, Outputs({})
-    earlier = request.slow_logs.get(node.place)
-    if earlier is not None and (not earlier.is_recent or request.history_since is not None):
-        earlier = None
-    limits = log_limits(request.seconds, earlier, extends_timeout=request.extends_timeout)
+) -> _NodeLogs:
+    """Read the logs of a node, and remember in the ``request`` whether that was slow.
+
+    A command can diagnose many times, and should wait for a slow log only once. So a costly read is used again while
+    it is current, and a log that was recently slow gets less time.
+    """
+    costly_read = request.costly_logs.get(node.place)
+    if request.reuses_costly_logs and costly_read is not None and costly_read.shows_start_of(files.instance):
+        return _NodeLogs(costly_read.logs, Outputs({}))
+    slow_read = request.slow_logs.get(node.place)
+    if slow_read is not None and (not slow_read.is_recent or request.history_since is not None):
+        slow_read = None  # the log gets its full time again
+    limits = log_limits(request.seconds, slow_read, extends_timeout=request.extends_timeout)
+
     was_connected = hosts.is_connected(node.place)
-    began = time.monotonic()
-    logs, outputs = await _own_log(request, node, files, hosts, mask, limits)
-    read = ReadLog(logs, files.instance, began, time.monotonic())
+    began_at = time.monotonic()
+    result = await _read_node_logs(request, node, files, hosts, mask, limits)
+    read = ReadLog(result.logs, files.instance, began_at, time.monotonic())
+
     request.costly_logs.pop(node.place, None)
     if read.is_costly:
         request.costly_logs[node.place] = read
-    if earlier is None and time.monotonic() - began >= limits.silent:
-        failure = logs if isinstance(logs, Missing) else logs.lacking
+    if slow_read is None and time.monotonic() - began_at >= limits.silent:
+        failure = result.logs if isinstance(result.logs, Missing) else result.logs.lacking
         has_timed_out = failure is not None and failure.state is State.TIMED_OUT
         request.slow_logs[node.place] = SlowLog(time.monotonic(), has_timed_out)
     if was_connected:
-        await hosts.abandon_read(node.place)
-    return logs, outputs
+        await hosts.abandon_read(node.place)  # a log that has timed out must not cost the node its connection
+    return result
 
 
-async def _own_log(
+async def _read_node_logs(
     request: Request,
     node: NodeDirectory,
     files: NodeFiles,
     hosts: NodeHosts,
     mask: Callable[[str], str],
     limits: LogLimits,
-) -> tuple[Evidence[tuple[Log, ...]], Outputs]:
-    """Return the logs of a node, and the text of those that are not files: from journald, or a container's output."""
+) -> _NodeLogs:
+    """Read the logs of a node from where its server writes them.
+
+    A container without a ``logfile`` has its log in its output. Any other node has the file that nats.config names.
+    If its unit or its process is known, the directory is not a copy, and journald can have further lines.
+    """
     config = files.nats_config
     outputs = Outputs({})
     deadline = Deadline.when_stalled(limits.silent, request.seconds + limits.output)
     since = request.history_since
-    has_file = isinstance(config, Seen) and config.value.log_file is not None and config.value.log_file.value
     host = docker_host(node.container.output_of) if node.container and node.container.output_of else node.host
-    if isinstance(host, ContainerHost) and not has_file:
+    if isinstance(host, ContainerHost) and not _has_log_file(files):
         from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
 
         is_first = isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
-        output = collect_output(
+        logs = await collect_output(
             host, mask, deadline, request.environment, outputs, is_first=is_first, is_slow=limits.is_slow, since=since
         )
-        return await output, outputs
+        return _NodeLogs(logs, outputs)
+
     base = Path(files.log_base or node.directory)
-    reading = log_files.collect_own(base, config, mask, deadline, hosts.files(node), since=since)
+    # before journald, and not with it: in a common round on another host, the file would wait for a slow journal
+    logs = await log_files.collect_own(base, config, mask, deadline, hosts.files(node), since=since)
     if not isinstance(files.instance, Seen):
-        return await reading, outputs
-    if not (unit := files.instance.value.unit) and since is None:
-        return _as_original(await reading), outputs
+        return _NodeLogs(logs, outputs)
+    unit = files.instance.value.unit
+    if unit or since is not None:
+        read_journald = _journald_reader(request, node, hosts, mask, limits, outputs)
+        if unit:
+            unit_logs = await read_journald(unit)
+            logs = _join_file_and_journald(logs, unit_logs) if _has_log_file(files) else unit_logs
+        if since is not None and not isinstance(node.host, ContainerHost) and isinstance(logs, Seen):
+            logs = _with_kernel_kills(logs, await read_journald(""))
+    return _NodeLogs(_as_original(logs), outputs)
+
+
+def _has_log_file(files: NodeFiles) -> bool:
+    config = files.nats_config
+    return isinstance(config, Seen) and config.value.log_file is not None and bool(config.value.log_file.value)
+
+
+def _journald_reader(
+    request: Request,
+    node: NodeDirectory,
+    hosts: NodeHosts,
+    mask: Callable[[str], str],
+    limits: LogLimits,
+    outputs: Outputs,
+) -> Callable[[str], Awaitable[Evidence[tuple[Log, ...]]]]:
+    """Return a function that reads the entries of a unit from journald on the node's host, or for "" the kernel's."""
     from symphony_doctor.sources.logs.journald import collect_journald  # noqa: PLC0415 - only where there is a unit
 
     remote = hosts.remote(node, node.host) if node.host is not None else None
-    journald = partial(
+    return partial(
         collect_journald,
         remote=remote,
         mask=mask,
         limits=limits,
         seconds=request.seconds,
         environment=request.environment,
-        since=since,
+        outputs=outputs,
+        since=request.history_since,
     )
-    if unit:
-        # one after the other: in a common round on another host, the file would wait for a slow journal
-        file = await reading
-        entries = await journald(unit, outputs=outputs)
-        logs = _joined(file, entries) if has_file else entries
-    else:
-        logs = await reading
-    has_kernel = since is not None and not isinstance(node.host, ContainerHost)
-    if has_kernel and isinstance(logs, Seen) and isinstance(kernel := await journald("", outputs=outputs), Seen):
-        logs = replace(logs, value=(*logs.value, *map(_kills_of, kernel.value)))
-    return _as_original(logs), outputs
 
 
-def _kills_of(kernel: Log) -> Log:
+def _with_kernel_kills(logs: Seen[tuple[Log, ...]], kernel: Evidence[tuple[Log, ...]]) -> Seen[tuple[Log, ...]]:
+    """Add the servers that the kernel has killed to the logs of a node, if the kernel's log was read."""
+    if isinstance(kernel, Missing):
+        return logs
+    return replace(logs, value=(*logs.value, *map(_only_kills, kernel.value)))
+
+
+def _only_kills(kernel: Log) -> Log:
     """Keep only the killed servers of the kernel's log: its other errors are not those of a node."""
     entries = kernel.history.entries if kernel.history else ()
-    return replace(kernel, history=History(tuple(each for each in entries if each.kind is EntryKind.KERNEL_KILL)))
+    return replace(kernel, history=History(tuple(entry for entry in entries if entry.kind is EntryKind.KERNEL_KILL)))
 
 
-def _joined(file: Evidence[tuple[Log, ...]], journald: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
+def _join_file_and_journald(
+    file: Evidence[tuple[Log, ...]], journald: Evidence[tuple[Log, ...]]
+) -> Evidence[tuple[Log, ...]]:
     """Return the ``logfile`` and the log in journald, which has the lines of Symphony itself and those of systemd."""
     if isinstance(journald, Missing):
         is_late = journald.state is State.TIMED_OUT
@@ -171,10 +226,10 @@ def _as_original(logs: Evidence[tuple[Log, ...]]) -> Evidence[tuple[Log, ...]]:
 
 def without_logs(files: list[NodeFiles], missing: Missing) -> tuple[list[NodeFiles], list[GivenLog]]:
     """Return the nodes with the reason why no log of theirs was read."""
-    return [replace(each, log=missing) for each in files], []
+    return [replace(node, log=missing) for node in files], []
 
 
-def _recent(logs: Evidence[tuple[Log, ...]], since: float | None) -> Evidence[tuple[Log, ...]]:
+def _only_since(logs: Evidence[tuple[Log, ...]], since: float | None) -> Evidence[tuple[Log, ...]]:
     if since is None or isinstance(logs, Missing):
         return logs
     return replace(logs, value=tuple(log.since(since) for log in logs.value))

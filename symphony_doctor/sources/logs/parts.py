@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -28,9 +28,9 @@ SINCE_LIMIT: Final = 8 * 1024 * 1024
 
 
 def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL, limit: int = 0) -> str | None:
-    """Return the last whole lines of a log, unmasked; ``None`` where it is packed, gone, or no file.
+    """Return the last whole lines of a log, unmasked; ``None`` if it is compressed, gone, or not a file.
 
-    With ``since`` (Unix seconds) all lines from that time on, as far as ``SINCE_LIMIT`` allows. ``limit``
+    With ``since`` (Unix seconds), return all lines from that time on, as far as ``SINCE_LIMIT`` allows. ``limit``
     replaces that number of bytes.
     """
     if path.suffix in packed.SUFFIXES:
@@ -39,38 +39,49 @@ def tail_of(path: Path, since: float | None = None, files: LogFiles = LOCAL, lim
         log = files.open_log(path)
     except (OSError, ValueError):
         return None
+    limit = limit or (LIMIT if since is None else SINCE_LIMIT)
     try:
-        if not log.is_regular:
-            return None
-        head = log.read(packed.HEAD, 0)
-        if packed.packing_of(head) is not None:
-            return None
-        limit = limit or (LIMIT if since is None else SINCE_LIMIT)
-        start = max(0, log.size - limit)
-        if (encoding := wide_encoding(head)) is not None:
-            # secrets are masked in the text, and would not be found between zero bytes
-            data = b"".join(_as_utf_8(_blocks(log, start - start % _UNIT, log.size), encoding))
-        else:
-            data = log.read(limit, start)
+        data = _read_last_lines(log, limit)
     except OSError:
         return None
     finally:
         log.close()
-    # a line that is cut off could be the rest of a secret
-    whole = data.partition(b"\n")[2] if start else data
+    if data is None:
+        return None
     if since is not None:
-        whole = _from(whole, since, Clock(written_at=log.written_at))
-    return whole.decode("utf-8", "replace")
+        data = _lines_since(data, since, Clock(written_at=log.written_at))
+    return data.decode("utf-8", "replace")
 
 
-def _from(data: bytes, since: float, clock: Clock) -> bytes:
+def _read_last_lines(log: OpenLog, limit: int) -> bytes | None:
+    """Return the whole lines in the last ``limit`` bytes of a log, as UTF-8; ``None`` unless it is a plain file."""
+    if not log.is_regular:
+        return None
+    head = log.read(packed.HEAD, 0)
+    if packed.packing_of(head) is not None:
+        return None
+    start = max(0, log.size - limit)
+    encoding = wide_encoding(head)
+    if encoding is not None:
+        # secrets are masked in the text, and would not be found between zero bytes
+        data = b"".join(_as_utf_8(_read_blocks(log, start - start % _UNIT, log.size), encoding))
+    else:
+        data = log.read(limit, start)
+    if not start:
+        return data
+    # a line that is cut off could be the rest of a secret
+    _cut_line, _, whole_lines = data.partition(b"\n")
+    return whole_lines
+
+
+def _lines_since(data: bytes, since: float, clock: Clock) -> bytes:
     """Return the data from the first line that was written at ``since`` or later."""
-    place = 0
+    offset = 0
     for line in data.splitlines(keepends=True):
-        at = read_line(line, clock).at
-        if at is not None and at >= since:
-            return data[place:]
-        place += len(line)
+        written_at = read_line(line, clock).at
+        if written_at is not None and written_at >= since:
+            return data[offset:]
+        offset += len(line)
     return b""
 
 
@@ -100,51 +111,70 @@ class LogPart(Struct, frozen=True):
         return replace(self, offset=max(self.offset, self.size - TAIL))
 
 
-def log_part_of(path: Path, log: OpenLog, left: int, deadline: Deadline) -> tuple[LogPart, int, bool]:
-    """Return the end of a file that the budget allows, its size, and whether it is the whole file."""
+class SelectedPart(NamedTuple):
+    """The ``part`` of a log file that is read, its ``size`` in bytes, and whether it is the whole file."""
+
+    part: LogPart
+    size: int
+    is_whole: bool
+
+
+def log_part_of(path: Path, log: OpenLog, max_bytes: int, deadline: Deadline) -> SelectedPart:
+    """Select the last ``max_bytes`` of a log file. A compressed one is unpacked, and its end is held in memory."""
     head = log.read(packed.HEAD, 0)
+    packing = packed.packing_of(head)
     blocks: Callable[[int], Iterator[bytes]]
-    if (packing := packed.packing_of(head)) is not None:
-        kept, offset, whole, head = _unpacked(log, packing, left, deadline)
-        size = offset + sum(map(len, kept))
-        blocks = partial(_kept, kept, offset)
+    if packing is not None:
+        end = _unpack_end(log, packing, max_bytes, deadline)
+        head = end.head
+        offset = end.offset
+        size = offset + sum(map(len, end.blocks))
+        is_whole = end.is_whole
+        blocks = partial(_blocks_from, end.blocks, offset)
     else:
         size = log.size
-        offset = max(0, size - left)
-        whole = offset == 0
-        blocks = partial(_blocks, log, end=size)
+        offset = max(0, size - max_bytes)
+        is_whole = offset == 0
+        blocks = partial(_read_blocks, log, end=size)
     encoding = wide_encoding(head)
-    if encoding is None:
-        return LogPart(path, offset, size, log.written_at, blocks), size - offset, whole
-    offset -= offset % _UNIT
-    part = LogPart(path, offset, size, log.written_at, lambda at: _as_utf_8(blocks(at - at % _UNIT), encoding))
-    return part, size - offset, whole
+    if encoding is not None:
+        offset -= offset % _UNIT
+        blocks = partial(_converted_blocks, blocks, encoding)
+    return SelectedPart(LogPart(path, offset, size, log.written_at, blocks), size - offset, is_whole)
 
 
-def whole_log(path: Path, log: OpenLog) -> tuple[LogPart, int, bool]:
-    """Return all that there is of a file, as ``log_part_of`` does. A compressed one is unpacked while it is read."""
+def whole_log(path: Path, log: OpenLog) -> SelectedPart:
+    """Select all that is available of a log file. A compressed one is unpacked while it is read."""
     head = log.read(packed.HEAD, 0)
-    blocks: Callable[[int], Iterator[bytes]] = partial(_blocks, log, end=log.size)
-    if (packing := packed.packing_of(head)) is not None:
-        blocks = partial(_unpacking, log, packing)
-        with closing(_unpacking(log, packing, 0)) as first:
-            head = next(first, b"")
+    packing = packed.packing_of(head)
+    blocks: Callable[[int], Iterator[bytes]] = partial(_read_blocks, log, end=log.size)
+    if packing is not None:
+        blocks = partial(_unpack_blocks, log, packing)
+        with closing(_unpack_blocks(log, packing, 0)) as unpacked:
+            head = next(unpacked, b"")
     encoding = wide_encoding(head)
-    offset = -(-log.offset // _UNIT) * _UNIT
-    read = blocks if encoding is None else lambda at: _as_utf_8(blocks(at - at % _UNIT), encoding)
-    return LogPart(path, offset, log.size, log.written_at, read), log.size - offset, offset == 0
+    if encoding is not None:
+        blocks = partial(_converted_blocks, blocks, encoding)
+    # of a remote file, only the bytes from ``log.offset`` on were fetched; round that up to a whole character
+    offset = (log.offset + _UNIT - 1) // _UNIT * _UNIT
+    return SelectedPart(LogPart(path, offset, log.size, log.written_at, blocks), log.size - offset, offset == 0)
 
 
-def _unpacking(log: OpenLog, packing: str, _at: int) -> Generator[bytes]:
+def _converted_blocks(blocks: Callable[[int], Iterator[bytes]], encoding: str, offset: int) -> Iterator[bytes]:
+    """Return the blocks of a text in UTF-16 or UTF-32 as UTF-8, from the character at ``offset`` on."""
+    return _as_utf_8(blocks(offset - offset % _UNIT), encoding)
+
+
+def _unpack_blocks(log: OpenLog, packing: str, _offset: int) -> Generator[bytes]:
     """Yield what a compressed file contains, up to its first damage."""
     with log.stream() as file, closing(packed.unpack(file, packing, BLOCK)) as blocks, suppress(EOFError):
         yield from blocks
 
 
-def _blocks(log: OpenLog, at: int, end: int) -> Iterator[bytes]:
+def _read_blocks(log: OpenLog, offset: int, end: int) -> Iterator[bytes]:
     """Yield blocks up to ``end``, the size at opening. A growing log would otherwise never end."""
-    while at < end and (block := log.read(min(BLOCK, end - at), at)):
-        at += len(block)
+    while offset < end and (block := log.read(min(BLOCK, end - offset), offset)):
+        offset += len(block)
         yield block
 
 
@@ -155,21 +185,31 @@ def _as_utf_8(blocks: Iterator[bytes], encoding: str) -> Iterator[bytes]:
         yield decoder.decode(block).removeprefix("\ufeff").encode("utf-8", "replace")
 
 
-def _kept(kept: deque[bytes], begin: int, at: int) -> Iterator[bytes]:
-    for block in kept:
-        if begin + len(block) > at:
-            yield block[max(0, at - begin) :]
-        begin += len(block)
+def _blocks_from(blocks: deque[bytes], block_start: int, offset: int) -> Iterator[bytes]:
+    """Yield the bytes from ``offset`` on, out of ``blocks`` in memory, the first of which is at ``block_start``."""
+    for block in blocks:
+        if block_start + len(block) > offset:
+            yield block[max(0, offset - block_start) :]
+        block_start += len(block)
 
 
-def _unpacked(log: OpenLog, packing: str, left: int, deadline: Deadline) -> tuple[deque[bytes], int, bool, bytes]:
-    """Unpack a file and keep its end: the blocks, where they begin, whether they are all, and the first bytes.
+class _UnpackedEnd(NamedTuple):
+    """The last ``blocks`` of a compressed file, which begin at ``offset``. ``head`` is the beginning of the file."""
 
-    A damaged file gives what could be unpacked. Raises ``OSError`` where that is nothing.
+    blocks: deque[bytes]
+    offset: int
+    is_whole: bool
+    head: bytes
+
+
+def _unpack_end(log: OpenLog, packing: str, max_bytes: int, deadline: Deadline) -> _UnpackedEnd:
+    """Unpack a file, and keep its last blocks, up to ``max_bytes``. Raises ``TimeoutError`` at the deadline.
+
+    A damaged file gives what could be unpacked. Raises ``OSError`` if that is nothing, or if the file is too large.
     """
-    kept: deque[bytes] = deque()
-    total = size = 0
-    whole = True
+    last_blocks: deque[bytes] = deque()
+    total_bytes = bytes_in_memory = 0
+    is_damaged = False
     head = b""
     with log.stream() as file, closing(packed.unpack(file, packing, BLOCK)) as blocks:
         try:
@@ -177,15 +217,16 @@ def _unpacked(log: OpenLog, packing: str, left: int, deadline: Deadline) -> tupl
                 if deadline.remaining <= 0:
                     raise TimeoutError
                 head = head or block[: packed.HEAD]
-                kept.append(block)
-                total += len(block)
-                size += len(block)
-                while size > left:
-                    size -= len(kept.popleft())
-                if total > UNPACKED_LIMIT:
+                last_blocks.append(block)
+                total_bytes += len(block)
+                bytes_in_memory += len(block)
+                while bytes_in_memory > max_bytes:
+                    bytes_in_memory -= len(last_blocks.popleft())
+                if total_bytes > UNPACKED_LIMIT:
                     raise packed.refusal(f"it contains more than {UNPACKED_LIMIT:,} bytes")
         except EOFError:
-            if not total:
+            if not total_bytes:
                 raise OSError(errno.EIO, f"it is a damaged {packing} file") from None
-            whole = False
-    return kept, total - size, whole and size == total, head
+            is_damaged = True
+    offset = total_bytes - bytes_in_memory
+    return _UnpackedEnd(last_blocks, offset, is_whole=not is_damaged and offset == 0, head=head)
