@@ -30,9 +30,9 @@ EXTENSION_BUCKETS = ("ext_catalog", "ext_jobs")
 _FIRST_WRITE = 30.0
 """Seconds for a write to a new bucket. On a busy machine, its first leader can be lost, and an election takes 9 s."""
 _RECORDS = 5
-_RETRY = 0.1
+_RETRY_SECONDS = 0.1
 # A create that meets a leader change is never answered; the same create again is harmless.
-_ATTEMPT = 1.5
+_ATTEMPT_SECONDS = 1.5
 
 Config = dict[str, Any]
 
@@ -79,16 +79,20 @@ def mirror_config(stream: str, account: str, replicas: int) -> Config:
 
 
 async def request(
-    client: Client, subject: str, body: Config | None = None, *, within: float = 10.0, attempt: float = _ATTEMPT
+    client: Client, subject: str, body: Config | None = None, *, within: float = 10.0, attempt: float = _ATTEMPT_SECONDS
 ) -> Config:
-    """Ask the JetStream API, again while the answer is that of a cluster still waking up."""
-    last = "no response"
+    """Send a request to the JetStream API, and return the response.
+
+    The request is repeated for ``within`` seconds while there is no response within ``attempt`` seconds, or a
+    temporary error, as from a cluster that is starting. Raises ``LabError`` then, or at once for any other error.
+    """
+    last_error = "no response"
     data = json.dumps(body).encode() if body is not None else b""
-    async for _ in poll(within, _RETRY):
+    async for _ in poll(within, _RETRY_SECONDS):
         try:
             message = await client.request(f"$JS.API.{subject}", data, timeout=attempt)
         except nats.errors.NoRespondersError:
-            last = "no responders"
+            last_error = "no responders"
         except nats.errors.TimeoutError:
             pass  # keep the earlier, more specific error
         else:
@@ -96,10 +100,10 @@ async def request(
             error = answer.get("error")
             if error is None:
                 return answer
-            last = f"{error.get('code')} / {error.get('err_code')} {error.get('description')}"
+            last_error = f"{error.get('code')} / {error.get('err_code')} {error.get('description')}"
             if error.get("err_code") not in TEMPORARY:
                 break
-    raise LabError(f"{subject}: {last}")
+    raise LabError(f"{subject}: {last_error}")
 
 
 async def create_streams(client: Client, configurations: Iterable[Config]) -> None:
@@ -127,8 +131,9 @@ async def put_records(client: Client, stream: str, count: int = _RECORDS) -> Non
 
 async def put(client: Client, subject: str, data: bytes, *, within: float = 5.0) -> None:
     """Publish with an acknowledgement from the stream."""
-    async for _ in poll(within, _RETRY):
+    async for _ in poll(within, _RETRY_SECONDS):
         with contextlib.suppress(nats.errors.NoRespondersError, nats.errors.TimeoutError):
-            if "error" not in json.loads((await client.request(subject, data, timeout=2)).data):
+            response = await client.request(subject, data, timeout=2)
+            if "error" not in json.loads(response.data):
                 return
     raise LabError(f"{subject}: not stored")

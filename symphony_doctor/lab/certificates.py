@@ -47,19 +47,19 @@ def write_certificate(
     not_before: datetime | None = None,
     not_after: datetime | None = None,
 ) -> None:
-    """Sign a certificate for a node and put it, its key and the authority's where its nats.config names them."""
-    made = authority_of(root).issue_cert(
+    """Issue a certificate for a node. Write it, its key and the CA certificate where its nats.config names them."""
+    certificate = authority_of(root).issue_cert(
         *names, common_name=names[0], organization_name=node, not_before=not_before, not_after=not_after
     )
     folder = root / node / FOLDER
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_private(folder / AUTHORITY, (root / FOLDER / AUTHORITY).read_text())
-    write_private(folder / CERTIFICATE, made.cert_chain_pems[0].bytes().decode())
-    write_private(folder / KEY, made.private_key_pem.bytes().decode())
+    write_private(folder / CERTIFICATE, certificate.cert_chain_pems[0].bytes().decode())
+    write_private(folder / KEY, certificate.private_key_pem.bytes().decode())
 
 
 def authority_of(root: Path) -> trustme.CA:
-    """Give the authority of a lab that has TLS."""
+    """Load the CA of a lab. Raises ``LabError`` if the lab has no TLS."""
     try:
         certificate = (root / FOLDER / AUTHORITY).read_bytes()
         key = (root / FOLDER / _AUTHORITY_KEY).read_bytes()

@@ -29,7 +29,7 @@ SIZES = (1, 2, 3, 4, 5)
 
 
 class Lab(LabServers):
-    """One to five real servers, filled as a Symphony in use."""
+    """One to five real servers, with the data of a Symphony cluster that is in use."""
 
     @classmethod
     async def create(
@@ -45,19 +45,20 @@ class Lab(LabServers):
         addresses: Sequence[NodeAddress] = (),
         finish: Callable[[Lab], Awaitable[object]] | None = None,
     ) -> Lab:
-        """Write the directories, start the servers, fill them and wait until all is healthy.
+        """Write the directories, start the servers, fill them with sample data, and wait until all is healthy.
 
-        Unless `detached`, everything ends with the thread that calls this. The nodes are at free ports on
-        loopback, unless `addresses` say where. `finish` is the last step of the making, such as a fault. Where a step
-        fails, the lab is made again from the start.
+        Unless ``detached``, all processes end with the thread that calls this. The nodes get free ports on loopback,
+        unless ``addresses`` are given. ``finish`` is a last step, such as a fault. If a step fails, the lab is made
+        again from the start, a few times.
         """
         nodes = len(addresses) or nodes
         if nodes not in SIZES:
             raise LabError(f"a lab has {SIZES[0]} to {SIZES[-1]} nodes, not {nodes}")
         binary = find_server(server)
         root = preparation.prepare(root)
-        for attempt in count():
-            lab = cls(root, *preparation.write(root, nodes, addresses, str(binary), detached=detached, tls=tls))
+        for attempt in count(1):
+            state, keys = preparation.write(root, nodes, addresses, str(binary), detached=detached, tls=tls)
+            lab = cls(root, state, keys)
             try:
                 await lab._bring_up(user_accounts, mirror_replicas)
                 if finish is not None:
@@ -65,9 +66,10 @@ class Lab(LabServers):
             except (LabError, nats.errors.Error) as error:
                 await lab.stop()
                 # a port can be taken in between, and on a busy machine it may not become healthy in time
-                if attempt + 1 >= (5 if isinstance(error, PortClashError) else 3):
+                max_attempts = 5 if isinstance(error, PortClashError) else 3
+                if attempt >= max_attempts:
                     raise
-                tell_attempt(attempt + 1, error)
+                tell_attempt(attempt, error)
                 preparation.empty(root)
             except BaseException:
                 await lab.stop()
@@ -103,7 +105,7 @@ class Lab(LabServers):
         await self.wait_healthy()
 
     async def wait_healthy(self, *, within: float = sample_data.HEALTHY_WITHIN) -> None:
-        """Wait until the servers themselves say that all is well."""
+        """Wait until the servers report that they, their streams and their mirrors are healthy."""
         await sample_data.wait_healthy(self, within=within)
 
     async def break_(self, fault: str, node: str | None = None, **options: str) -> MadeFault:
@@ -118,11 +120,12 @@ class Lab(LabServers):
         await sample_data.fill(self, names, mirror_replicas)
 
     async def _start_processes(self) -> None:
-        wanted = [state for state in self.state.nodes if not state.in_setup]
-        for state in wanted:
-            state.process = self.start_server(state)
-        # what answers on the UI ports ends where there is no lab.json
+        """Start the servers of all nodes that are set up, and the UI ports, and wait until they respond."""
+        configured_nodes = [node for node in self.state.nodes if not node.in_setup]
+        for node in configured_nodes:
+            node.process = self.start_server(node)
+        # save first: the program that serves the UI ports ends if there is no lab.json
         self.save()
         self.state.helpers += startup.start_uis(self.root, self.state)
         self.save()
-        await asyncio.gather(*(startup.greets(self.root, self.state, state) for state in wanted))
+        await asyncio.gather(*(startup.greets(self.root, self.state, node) for node in configured_nodes))

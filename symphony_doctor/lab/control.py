@@ -1,4 +1,4 @@
-"""Questions to the servers of a lab, over a connection of the system account."""
+"""Queries to the servers of a lab, over a connection of the system account."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import json
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import nats
 import nats.errors
@@ -33,7 +33,10 @@ Replies = dict[str, Any]
 async def connected(
     urls: Sequence[str] | str, credentials: Path, authority: Path | None = None
 ) -> AsyncIterator[Client]:
-    """Connect to the first server that lets us in; quiet about what fails on the way."""
+    """Connect to the first of the ``urls`` that accepts the credentials, and close the connection after the block.
+
+    ``authority`` is the CA certificate of a lab with TLS. Failures on the way are not logged.
+    """
     client = await nats.connect(
         servers=urls if isinstance(urls, str) else list(urls),
         user_credentials=str(credentials),
@@ -54,20 +57,23 @@ async def connected(
 async def ask_servers(
     client: Client, subject: str, payload: bytes = b"", *, expect: int, window: float = 2.0
 ) -> Replies:
-    """Ask every server; answers by server name, as soon as `expect` came or the window is over."""
+    """Send a request to every server, and return the data or the error of each response by the server's name.
+
+    Stop waiting when ``expect`` servers have responded, or after ``window`` seconds.
+    """
     inbox = client.new_inbox()
     subscription = await client.subscribe(inbox)
     replies: Replies = {}
     deadline = time.monotonic() + window
     try:
         await client.publish(subject, payload, reply=inbox)
-        while len(replies) < expect and (left := deadline - time.monotonic()) > 0:
+        while len(replies) < expect and (seconds_left := deadline - time.monotonic()) > 0:
             try:
-                message = await subscription.next_msg(timeout=left)
+                message = await subscription.next_msg(timeout=seconds_left)
             except nats.errors.TimeoutError:
                 break
             if message.headers:
-                break
+                break  # a status message, such as "no responders", and not a response
             answer = json.loads(message.data)
             replies[answer["server"]["name"]] = answer.get("data", answer.get("error"))
     finally:
@@ -84,22 +90,39 @@ async def ping(
     expect: int,
     window: float = 2.0,
 ) -> Replies:
-    """Ask all servers for one of their monitoring answers."""
+    """Query a monitoring endpoint, such as JSZ, on all servers. Return the responses by the server's name."""
     payload = json.dumps(options or {}).encode()
     return await ask_servers(client, f"$SYS.REQ.SERVER.PING.{endpoint}", payload, expect=expect, window=window)
 
 
 async def streams(client: Client, *, expect: int, window: float = 2.0) -> Replies:
-    """All streams as each server has them: {server: {account: {stream: detail}}}."""
+    """Return all streams as each server reports them: ``{server: {account: {stream: detail}}}``."""
     options = {"accounts": True, "streams": True, "config": True, "limit": 1024}
     answers = await ping(client, "JSZ", options, expect=expect, window=window)
-    return {
-        server: {
-            account["id"]: {detail["name"]: detail for detail in account.get("stream_detail") or ()}
-            for account in answer.get("account_details") or ()
-        }
-        for server, answer in answers.items()
-    }
+    by_server: Replies = {}
+    for server, answer in answers.items():
+        by_server[server] = {}
+        for account in answer.get("account_details") or ():
+            details = account.get("stream_detail") or ()
+            by_server[server][account["id"]] = {detail["name"]: detail for detail in details}
+    return by_server
+
+
+class ReportedReplica(NamedTuple):
+    """A stream as one server reports it. ``detail`` is its entry in JSZ."""
+
+    server: str
+    account: str
+    stream: str
+    detail: dict[str, Any]
+
+
+def replicas_in(streams_by_server: Replies) -> Iterator[ReportedReplica]:
+    """Yield each stream of each server in a result of ``streams``."""
+    for server, accounts in streams_by_server.items():
+        for account, details in accounts.items():
+            for stream, detail in details.items():
+                yield ReportedReplica(server, account, stream, detail)
 
 
 async def push_account(client: Client, jwt: str, *, expect: int) -> None:
@@ -111,7 +134,7 @@ async def push_account(client: Client, jwt: str, *, expect: int) -> None:
 
 
 async def http_status(port: int, path: str, host: str = HOST) -> int | None:
-    """Ask a UI port of the lab; None where nothing answers."""
+    """Return the HTTP status of a path on a UI port of the lab; ``None`` if nothing responds."""
     try:
         return (await get(host, port, path, Deadline.after(2))).status
     except OSError:
@@ -121,23 +144,23 @@ async def http_status(port: int, path: str, host: str = HOST) -> int | None:
 async def until(
     condition: Callable[[], Awaitable[str | None]], *, within: float, every: float = _POLL, stuck: float = math.inf
 ) -> None:
-    """Wait until the condition has nothing left to complain about; its last words are in the error.
+    """Poll until ``condition`` returns ``None``. Any other result is a complaint: a text on what is still wrong.
 
-    It is given up after ``within`` seconds, or where it has the same complaint for ``stuck`` seconds.
+    Raises ``LabError`` with the last complaint after ``within`` seconds, or if it is the same for ``stuck`` seconds.
     """
-    last = None
-    since = 0.0
+    last_complaint = None
+    unchanged_since = 0.0
     attempts = poll(within, every)
     async for attempt in attempts:
         if (complaint := await condition()) is None:
             return
-        if complaint != last:
-            last = complaint
-            since = attempt.waited
-        if attempt.waited - since > stuck:
+        if complaint != last_complaint:
+            last_complaint = complaint
+            unchanged_since = attempt.waited
+        if attempt.waited - unchanged_since > stuck:
             break
-    raise LabError(f"not within {attempts.waited:.0f} s: {last}")
+    raise LabError(f"not within {attempts.waited:.0f} s: {last_complaint}")
 
 
 async def _ignore(_: Exception) -> None:
-    """Say nothing: nats-py would log it, and the caller sees it as an exception anyway."""
+    """Ignore an error: nats-py would log it, and the caller sees it as an exception anyway."""

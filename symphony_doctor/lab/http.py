@@ -22,34 +22,38 @@ from symphony_doctor.polling import poll
 
 PING = "/api/v1/ping"
 ONLY = "only:"
-"""Before the name of a node as an argument: by itself it would be that of a node's directory, for `--local`."""
+"""The prefix of a node's name in the arguments. `--local` would take the bare name for the directory of a node."""
 _VERSION = "1.4.9"
-_WATCH = 0.1
-_PATIENCE = 1.0
+_POLL_SECONDS = 0.1
+_GREETING_WITHIN = 1.0
 _REASONS = {200: "OK", 404: "Not Found", 405: "Method Not Allowed", 503: "Service Unavailable"}
 
 
 async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str, object]]:
-    """Compose the answer of a node to a request."""
-    path = path.partition("?")[0]
+    """Return the HTTP status and the JSON body with which a Symphony instance would respond to a request.
+
+    The node is healthy and ready if it is set up, its server greets clients, and no fault has degraded it.
+    """
+    path, _, _query = path.partition("?")
     if method not in {"GET", "HEAD"}:
         return 405, {"error": "method not allowed"}
     if path == PING:
         return 200, {"message": "pong"}
     if path == "/api/v1/symphonyinfo":
-        own = f"nats://{node.address.host}:{node.address.client_port}"
-        return 200, {"name": "Cirata Symphony", "version": node.version or _VERSION, "nats": node.advertised or own}
+        nats_url = node.advertised or f"nats://{node.address.host}:{node.address.client_port}"
+        return 200, {"name": "Cirata Symphony", "version": node.version or _VERSION, "nats": nats_url}
     if path not in {"/api/v1/health", "/api/v1/ready"}:
         return 404, {"error": "not found"}
-    up = not node.in_setup and await sends_greeting(node.address.host, node.address.client_port)
-    well = up and not node.degraded
-    status = 200 if well else 503
+
+    is_server_up = not node.in_setup and await sends_greeting(node.address.host, node.address.client_port)
+    is_healthy = is_server_up and not node.degraded
+    status = 200 if is_healthy else 503
     if path == "/api/v1/ready":
-        return status, {"status": "ready" if well else "not ready"}
-    parts = {"nats": up, "messaging": well}
+        return status, {"status": "ready" if is_healthy else "not ready"}
+    components = {"nats": is_server_up, "messaging": is_healthy}
     return status, {
-        "status": "healthy" if well else "degraded",
-        "components": {name: {"status": "healthy" if fine else "unhealthy"} for name, fine in parts.items()},
+        "status": "healthy" if is_healthy else "degraded",
+        "components": {name: {"status": "healthy" if works else "unhealthy"} for name, works in components.items()},
         "version": node.version or _VERSION,
     }
 
@@ -57,7 +61,7 @@ async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str
 async def sends_greeting(host: str, port: int) -> bool:
     """Tell whether a server greets on its client port."""
     try:
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_GREETING_WITHIN):
             reader, writer = await asyncio.open_connection(host, port)
             try:
                 return (await reader.readline()).startswith(b"INFO ")
@@ -80,31 +84,33 @@ class Endpoint:
         self._server: asyncio.Server | None = None
 
     async def follow(self, node: NodeState) -> None:
-        """Open or close, as the node is up or down."""
+        """Open the port if the node runs or shows the setup wizard, and close it otherwise."""
         self.node = node
-        wanted = node.in_setup or (node.process is not None and node.process.alive)
+        should_listen = node.in_setup or (node.process is not None and node.process.alive)
         self.is_taken = False
-        if wanted and self._server is None:
+        if should_listen and self._server is None:
             try:
                 self._server = await asyncio.start_server(self._serve, node.address.listen_host, node.address.ui_port)
             except OSError:
                 self.is_taken = True
-        elif not wanted and self._server is not None:
+        elif not should_listen and self._server is not None:
             self._server.close()
             self._server = None
 
     async def _serve(self, reader: StreamReader, writer: StreamWriter) -> None:
+        """Respond to one HTTP request, and close the connection. An invalid or slow request gets no response."""
         with contextlib.suppress(OSError, TimeoutError, ValueError, asyncio.IncompleteReadError):
             async with asyncio.timeout(5):
-                head = await reader.readuntil(b"\r\n\r\n")
-                method, path, _ = head.split(b"\r\n", 1)[0].decode("ascii").split(" ", 2)
-                status, body = await answer(self.node, method, path)
-                data = json.dumps(body).encode()
-                writer.write(
+                request_head = await reader.readuntil(b"\r\n\r\n")
+                request_line, _, _headers = request_head.partition(b"\r\n")
+                method, path, _version = request_line.decode("ascii").split(" ", 2)
+                status, document = await answer(self.node, method, path)
+                body = json.dumps(document).encode()
+                response_head = (
                     f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: application/json\r\n"
-                    f"Content-Length: {len(data)}\r\nConnection: close\r\n\r\n".encode()
-                    + (b"" if method == "HEAD" else data)
-                )
+                    f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+                ).encode()
+                writer.write(response_head if method == "HEAD" else response_head + body)
                 await writer.drain()
         writer.close()
 
@@ -119,7 +125,7 @@ class Processes:
         self._ended = select.poll()
 
     def follow(self, nodes: Iterable[NodeState]) -> None:
-        """Watch the servers that these nodes have now."""
+        """Watch the running servers of these nodes in place of the earlier ones, by a pidfd where there is one."""
         for handle in self._handles:
             os.close(handle)
         self._handles = []
@@ -127,8 +133,8 @@ class Processes:
         self._ended = select.poll()
         for node in nodes:
             if node.process is not None and node.process.alive:
-                if (opened := node.process.handle()) is not None:
-                    self._handles.append(opened)
+                if (descriptor := node.process.handle()) is not None:
+                    self._handles.append(descriptor)
                 else:
                     self._without_handle.append(node.process)
         for handle in self._handles:
@@ -137,26 +143,28 @@ class Processes:
     @property
     def has_ended(self) -> bool:
         """Tell whether one has ended since."""
-        return bool(self._ended.poll(0)) or not all(each.alive for each in self._without_handle)
+        return bool(self._ended.poll(0)) or not all(process.alive for process in self._without_handle)
 
 
 async def serve(root: Path, *names: str) -> None:
     """Serve the named nodes of a lab, or all, for as long as its state file exists."""
     endpoints: dict[str, Endpoint] = {}
     processes = Processes()
-    seen = (-1, -1, -1)
+    loaded_version = None
     nodes: list[NodeState] = []
-    async for _ in poll(every=_WATCH):
+    async for _ in poll(every=_POLL_SECONDS):
         try:
             status = (root / STATE_FILE).stat()
         except FileNotFoundError:
             return
         # the clock of a file system is coarse: two writes can have one time
-        changed = (status.st_mtime_ns, status.st_ino, status.st_size)
-        if changed != seen or processes.has_ended or any(each.is_taken for each in endpoints.values()):
-            if changed != seen:
-                seen = changed
-                nodes = [each for each in load_state(root).nodes if not names or each.address.name in names]
+        file_version = (status.st_mtime_ns, status.st_ino, status.st_size)
+        has_state_changed = file_version != loaded_version
+        if has_state_changed:
+            loaded_version = file_version
+            nodes = [node for node in load_state(root).nodes if not names or node.address.name in names]
+        awaits_port = any(endpoint.is_taken for endpoint in endpoints.values())
+        if has_state_changed or processes.has_ended or awaits_port:
             processes.follow(nodes)
             for node in nodes:
                 endpoint = endpoints.setdefault(node.address.name, Endpoint(node))
@@ -165,4 +173,4 @@ async def serve(root: Path, *names: str) -> None:
 
 if __name__ == "__main__":
     with contextlib.suppress(KeyboardInterrupt):
-        asyncio.run(serve(Path(sys.argv[1]), *(each.removeprefix(ONLY) for each in sys.argv[2:])))
+        asyncio.run(serve(Path(sys.argv[1]), *(name.removeprefix(ONLY) for name in sys.argv[2:])))

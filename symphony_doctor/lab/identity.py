@@ -44,7 +44,7 @@ class Identity(Struct, frozen=True):
 
 
 def create_identity() -> Identity:
-    """Make all of it anew, as the wizard does."""
+    """Create an operator, a system account and a Symphony account with new keys, as the setup wizard does."""
     unsigned = Identity(
         operator_seed=create_seed(Kind.OPERATOR),
         operator_signing_seed=create_seed(Kind.OPERATOR),
@@ -116,7 +116,10 @@ def sign_user_account(
     jetstream: bool = True,
     issued_at: int | None = None,
 ) -> str:
-    """Sign the JWT of a user account; another identity makes it foreign, another time makes it stale."""
+    """Sign the JWT of a user account, which imports the system buckets, with the operator's signing key.
+
+    Faults pass another ``identity`` to get a foreign JWT, or an earlier ``issued_at`` to get a stale one.
+    """
     key = public_of_seed(seed)
     claims = jwt_make.account_claims(
         key,
@@ -129,7 +132,7 @@ def sign_user_account(
 
 
 def credentials(account: AccountKeys, user: str) -> str:
-    """Make a user of an account; the text of its credentials file."""
+    """Create a user of an account, and return the text of its credentials file."""
     seed = create_seed(Kind.USER)
     claims = jwt_make.user_claims(public_of_seed(seed), user)
     return jwt_make.credentials_file(jwt_make.encode(claims, account.seed, issued_at=int(time.time())), seed)

@@ -59,23 +59,25 @@ def write_node(
 
 def read_address(directory: Path, name: str) -> NodeAddress:
     """Read the ports of a node from its configuration. Raises ``LabError``."""
-    # the process of each lab's UI ports needs none of it
+    # imported here, because the program that serves the UI ports needs neither
     from symphony_doctor.formats.nats.config import parse  # noqa: PLC0415
     from symphony_doctor.formats.nats.settings import nats_settings  # noqa: PLC0415
 
     try:
-        ports = json.loads((directory / SYMPHONY_CONFIG).read_bytes())["network"]
-        config = parse((directory / NATS_CONFIG).read_bytes(), NATS_CONFIG, read_include=_no_include, environment={})
-        found = nats_settings(config, NATS_CONFIG, _no_token, _no_token, lambda *_: ("", True))
-        routes = found.cluster.listen if found.cluster else None
-        client = found.client
-        websocket = found.websocket
+        network = json.loads((directory / SYMPHONY_CONFIG).read_bytes())["network"]
+        tree = parse((directory / NATS_CONFIG).read_bytes(), NATS_CONFIG, read_include=_no_include, environment={})
+        # only the listeners matter, so no JWT is decoded and no value is shown
+        config = nats_settings(tree, NATS_CONFIG, _no_token, _no_token, lambda *_: ("", True))
+        route_listener = config.cluster.listen if config.cluster else None
+        client = config.client
+        websocket = config.websocket
         if client is None or websocket is None:
             raise LabError(f"{directory}: {NATS_CONFIG} has no client and WebSocket port")
-        ui_port = int(ports["uiport"])
+        ui_port = int(network["uiport"])
     except (OSError, ValueError, KeyError, FormatError) as error:
         raise LabError(f"{directory}: cannot read the ports of the node: {error}") from None
-    return NodeAddress(name, client.port, websocket.port, routes.port if routes else 0, ui_port, client.host or HOST)
+    route_port = route_listener.port if route_listener else 0
+    return NodeAddress(name, client.port, websocket.port, route_port, ui_port, client.host or HOST)
 
 
 def _no_include(name: str) -> bytes:
@@ -87,7 +89,7 @@ def _no_token(_: str) -> Flaw:
 
 
 def nats_config(node: NodeAddress, cluster: tuple[NodeAddress, ...], identity: Identity, *, tls: bool = False) -> str:
-    """Compose a nats.config in the style of the product's page."""
+    """Return the text of a node's nats.config, in the style of the product's High Availability page."""
     routing = _cluster_block(node, cluster, tls=tls) if len(cluster) > 1 else ""
     client_tls = tls_block() if tls else ""
     log = f'logfile: "{NATS_LOG}"\n' if node.domain_name is None else ""
@@ -127,7 +129,10 @@ resolver_preload: {{
 
 
 def symphony_config(identity: Identity, ui_port: int) -> str:
-    """Compose a symphony.config: public key names where they are known, invented ones for identities."""
+    """Return the text of a symphony.config.
+
+    Its keys have the names from the product's documentation. Those of the identity are not public, and are invented.
+    """
     document = {
         "naming": {
             "product": "Cirata Symphony",
@@ -189,7 +194,8 @@ def tls_block(indent: str = "") -> str:
 
 
 def _cluster_block(node: NodeAddress, cluster: tuple[NodeAddress, ...], *, tls: bool) -> str:
-    # Symphony encrypts routes by itself where the client port has TLS; the plain nats-server is told
+    """Return the cluster block of a node's nats.config, with a route to each other node."""
+    # Symphony encrypts routes by itself where the client port has TLS; the plain nats-server needs a block for it
     encrypted = tls_block("  ") if tls else ""
     others = [other for other in cluster if other.name != node.name]
     return f"""

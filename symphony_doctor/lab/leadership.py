@@ -12,19 +12,21 @@ from symphony_doctor.model import timing
 
 async def move_meta_leader(lab: LabServers, name: str) -> None:
     """Make a node the meta leader."""
-    count = len(lab.urls())
+    server_count = len(lab.urls())
 
-    async def complaint() -> str | None:
-        answers = await control.ping(system, "JSZ", expect=count)
+    async def request_until_leader() -> str | None:
+        """Return ``None`` if the node leads. Otherwise, ask an agreed leader to step down, and return a complaint."""
+        answers = await control.ping(system, "JSZ", expect=server_count)
         leaders = {(answer.get("meta_cluster") or {}).get("leader") for answer in answers.values()}
         if leaders == {name}:
             return None
-        if len(leaders) == 1 and None not in leaders:
+        is_leader_agreed = len(leaders) == 1 and None not in leaders
+        if is_leader_agreed:
             await buckets.request(system, "META.LEADER.STEPDOWN", {"placement": {"preferred": name}})
         return f"the meta leader is {leaders}"
 
     async with lab.system_client() as system:
-        await control.until(complaint, within=timing.ELECTION, every=0.1)
+        await control.until(request_until_leader, within=timing.ELECTION, every=0.1)
 
 
 async def move_leaders(lab: LabServers, name: str) -> None:
@@ -32,26 +34,29 @@ async def move_leaders(lab: LabServers, name: str) -> None:
     await move_meta_leader(lab, name)
     identity = lab.keys.identity
     accounts = {account.key: account.name for account in (identity.symphony, *lab.keys.users)}
-    await asyncio.gather(*(_move_streams(lab, name, *account) for account in accounts.items()))
+    await asyncio.gather(*(_move_stream_leaders(lab, name, *account) for account in accounts.items()))
 
 
-async def _move_streams(lab: LabServers, name: str, key: str, account: str) -> None:
-    async def complaint() -> str | None:
-        seen = await control.streams(system, expect=len(lab.urls()))
-        elsewhere = [
+async def _move_stream_leaders(lab: LabServers, name: str, account_key: str, account_name: str) -> None:
+    """Make the node ``name`` the leader of each replicated stream of one account of which it has a replica."""
+
+    async def request_until_leader() -> str | None:
+        """Ask the leaders on other nodes to step down, and return a complaint if there were any."""
+        streams_by_server = await control.streams(system, expect=len(lab.urls()))
+        led_elsewhere = [
             stream
-            for stream, detail in seen.get(name, {}).get(key, {}).items()
+            for stream, detail in streams_by_server.get(name, {}).get(account_key, {}).items()
             if detail["config"]["num_replicas"] > 1 and detail["cluster"].get("leader") != name
         ]
-        await asyncio.gather(*(step_down(stream) for stream in elsewhere))
-        return f"{name} does not lead {elsewhere}" if elsewhere else None
+        await asyncio.gather(*(step_down(stream) for stream in led_elsewhere))
+        return f"{name} does not lead {led_elsewhere}" if led_elsewhere else None
 
     async def step_down(stream: str) -> None:
         try:
             body = {"placement": {"preferred": name}}
             await buckets.request(client, f"STREAM.LEADER.STEPDOWN.{stream}", body, within=3)
         except LabError:
-            return  # asked again until it leads
+            return  # the next round asks again
 
-    async with lab.system_client() as system, lab.client(account) as client:
-        await control.until(complaint, within=timing.ELECTION, every=0.2)
+    async with lab.system_client() as system, lab.client(account_name) as client:
+        await control.until(request_until_leader, within=timing.ELECTION, every=0.2)

@@ -37,6 +37,11 @@ class Reservation(ExitStack):
 
 
 def _bind_one(room_above: int) -> socket.socket:
+    """Return a socket that is bound to a random free port of the lab's range, or else to any free port.
+
+    Ports that this process has not used before come first. The ``room_above`` highest are left out, if the range is
+    large enough.
+    """
     lowest, highest = _range()
     if highest - room_above - lowest >= _ATTEMPTS:
         highest -= room_above
@@ -44,31 +49,33 @@ def _bind_one(room_above: int) -> socket.socket:
     unused = [port for port in ports if port not in _used]
     for candidates in (unused, ports):
         for port in random.sample(candidates, min(len(candidates), _ATTEMPTS)):
-            if (held := _try_bind(port)) is not None:
+            if (bound_socket := _try_bind(port)) is not None:
                 _used.add(port)
-                return held
-    held = _try_bind(0)
-    if held is None:
+                return bound_socket
+    bound_socket = _try_bind(0)
+    if bound_socket is None:
         raise LabError(f"no free port on {HOST}")
-    return held
+    return bound_socket
 
 
 def _try_bind(port: int) -> socket.socket | None:
     # No SO_REUSEADDR: two labs that start at the same time must not both get the port.
-    held = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    bound_socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
-        held.bind((HOST, port))
+        bound_socket.bind((HOST, port))
     except OSError:
-        held.close()
+        bound_socket.close()
         return None
-    return held
+    return bound_socket
 
 
 def _range() -> tuple[int, int]:
+    """Return the first and the last port that labs may use. Raises ``LabError`` if the variable is invalid."""
     given = os.environ.get(RANGE_VARIABLE)
     if given:
         lowest, _, highest = given.partition("-")
-        if not (lowest.isdecimal() and highest.isdecimal() and 0 < int(lowest) < int(highest) < 1 << 16):
+        is_valid = lowest.isdecimal() and highest.isdecimal() and 0 < int(lowest) < int(highest) < 1 << 16
+        if not is_valid:
             raise LabError(f"{RANGE_VARIABLE} is {given!r}; expected two ports, such as 20000-24999")
         return int(lowest), int(highest)
     # Below the ephemeral range: there no outgoing connection takes the port while its node is down.

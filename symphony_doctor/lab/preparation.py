@@ -19,7 +19,7 @@ _ROOM_FOR_JOIN = DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT + 100
 
 
 def prepare(root: Path) -> Path:
-    """Make the directory of a lab. Raises `LabError` where something is in it, or it cannot be made."""
+    """Create the directory of a lab, and return its real path. Raises ``LabError`` if it is not empty or unwritable."""
     try:
         if root.exists() and not (root.is_dir() and not any(root.iterdir())):
             raise LabError(f"{root} is not empty. A lab needs a new or empty directory")
@@ -41,7 +41,10 @@ def empty(root: Path) -> None:
 def write(
     root: Path, count: int, addresses: Sequence[NodeAddress], binary: str, *, detached: bool, tls: bool
 ) -> tuple[LabState, Keys]:
-    """Write what the instances have before their first start; on loopback, unless ``addresses`` say where."""
+    """Create an identity, and write the credentials and each node's files. Return the state and the keys of the lab.
+
+    The nodes are at the ``addresses``. Without any, ``count`` nodes get free ports on loopback.
+    """
     identity = create_identity()
     keys = Keys(identity, [])
     (root / CREDENTIALS).mkdir(mode=0o700)
@@ -51,10 +54,13 @@ def write(
         certificates.create_authority(root)
     for name, account in (("system", identity.system), ("symphony", identity.symphony)):
         layout.write_private(root / CREDENTIALS / f"{name}.creds", credentials(account, name))
-    with Reservation(0 if addresses else 4 * count, room_above=_ROOM_FOR_JOIN if count == 1 else 0) as held:
-        free = iter(held.ports)
+
+    port_count = 0 if addresses else 4 * count
+    room_above = _ROOM_FOR_JOIN if count == 1 else 0  # only a single node is joined to others later
+    with Reservation(port_count, room_above=room_above) as reservation:
+        ports = iter(reservation.ports)
         cluster = tuple(addresses) or tuple(
-            NodeAddress(f"node{number}", next(free), next(free), next(free), next(free))
+            NodeAddress(f"node{number}", next(ports), next(ports), next(ports), next(ports))
             for number in range(1, count + 1)
         )
         for address in cluster:

@@ -29,14 +29,14 @@ _CHILDREN: dict[int, subprocess.Popen[bytes]] = {}
 
 
 class Process(Struct, frozen=True):
-    """A process by more than its number, which the system gives away again."""
+    """A process, identified by its PID, its start time and its command, because the system reuses a PID."""
 
     pid: int
     started: int
     command: tuple[str, ...]
 
     def state(self) -> str | None:
-        """Tell the kernel's letter for it (R, S, T ...), or None when it is gone or someone else's."""
+        """Return the kernel's letter for its state (R, S, T ...); ``None`` if it is gone, or another has its PID."""
         child = _CHILDREN.get(self.pid)
         if child is not None and child.poll() is not None:
             del _CHILDREN[self.pid]
@@ -52,10 +52,10 @@ class Process(Struct, frozen=True):
         return self.state() is not None
 
     def send(self, number: signal.Signals) -> bool:
-        """Signal it if it is still the one that was started."""
+        """Send a signal to the process, and return whether it was sent. Another process with the same PID gets none."""
         descriptor = self.handle()
         try:
-            # Looked at after the descriptor is held: from here on the number cannot be reused.
+            # Checked after the descriptor is opened: the descriptor cannot come to mean another process.
             if not self.alive:
                 return False
             if descriptor is None:
@@ -70,7 +70,7 @@ class Process(Struct, frozen=True):
         return True
 
     def handle(self) -> int | None:
-        """Return a descriptor of the process with this number; ``None`` if it is gone, or if there are no such.
+        """Return a pidfd of the process with this PID; ``None`` if it is gone, or if the system has no pidfds.
 
         Linux has them since 5.3. A Python that was built for older systems, as in the executable file, has none.
         """
@@ -117,7 +117,7 @@ def identify(pid: int, command: Sequence[str]) -> Process:
 
 
 async def stop(processes: Sequence[Process], grace: float = 5.0) -> None:
-    """End processes politely and all at once, and kill those that do not go."""
+    """Send SIGTERM to all processes at once, and kill those that still run after ``grace`` seconds."""
     for process in processes:
         process.send(signal.SIGTERM)
         # A stopped process would never see the request.
@@ -139,6 +139,11 @@ def kill(processes: Sequence[Process]) -> None:
 
 
 def _before_start(namespace: str | None, *, detached: bool) -> Callable[[], None] | None:
+    """Return the function that a child runs before its program; ``None`` if it has nothing to do.
+
+    The function enters the network ``namespace``. Unless ``detached``, it makes the kernel kill the child when its
+    parent ends.
+    """
     if namespace is None and detached:
         return None
     library = ctypes.CDLL(None, use_errno=True)
@@ -150,7 +155,7 @@ def _before_start(namespace: str | None, *, detached: bool) -> Callable[[], None
         if not detached:
             library.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
             if os.getppid() != parent:
-                os._exit(1)
+                os._exit(1)  # the parent has ended before the request took effect
 
     return prepare
 

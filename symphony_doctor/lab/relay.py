@@ -16,8 +16,8 @@ from msgspec import Struct
 
 from symphony_doctor.polling import poll
 
-_PATIENCE = 4.0
-_FIRST_LINE = 1.0
+_HANDSHAKE_WITHIN = 4.0
+_FIRST_LINE_WITHIN = 1.0
 _POLL = 0.005
 _CHUNK = 65536
 _LINE_LIMIT = 1 << 20
@@ -39,6 +39,7 @@ class Relay(Struct, frozen=True):
                     await server.serve_forever()
 
     async def _accept(self, reader: StreamReader, writer: StreamWriter) -> None:
+        """Connect a new peer to the server behind the relay, and close both connections at the end."""
         with contextlib.suppress(OSError, TimeoutError, ValueError):
             up_reader, up_writer = await asyncio.open_connection(*self.upstream, limit=_LINE_LIMIT)
             try:
@@ -49,30 +50,35 @@ class Relay(Struct, frozen=True):
 
     async def _relay(
         self,
-        reader: StreamReader,
-        writer: StreamWriter,
-        up_reader: StreamReader,
-        up_writer: StreamWriter,
+        peer_reader: StreamReader,
+        peer_writer: StreamWriter,
+        server_reader: StreamReader,
+        server_writer: StreamWriter,
     ) -> None:
-        async with asyncio.timeout(_PATIENCE):
-            greeting = await up_reader.readline()
-            hello = await _first_line(reader)
-            if not hello:
-                # a probe only looks: it sees an ordinary route port
-                writer.write(greeting)
-                await writer.drain()
-                hello = await reader.readline()
+        """Pass the traffic between a peer and the server until one side closes, unless the peer is the blocked one.
+
+        A server that dials sends its CONNECT line at once, and counts the route as soon as it is greeted. So the
+        greeting is held back until that line shows which server it is.
+        """
+        async with asyncio.timeout(_HANDSHAKE_WITHIN):
+            greeting = await server_reader.readline()
+            connect_line = await _first_line(peer_reader)
+            if not connect_line:
+                # a probe waits for the greeting, and must see an ordinary route port
+                peer_writer.write(greeting)
+                await peer_writer.drain()
+                connect_line = await peer_reader.readline()
                 greeting = b""
-            dialer = _dialer(hello)
-            blocked = await _server_id(self.blocked)
-            # who cannot be told apart from the one that is cut off is not let through; it dials again
-            if dialer is None or blocked is None or dialer == blocked:
-                return
-        writer.write(greeting)
-        up_writer.write(hello)
+            peer_id = _id_in_connect(connect_line)
+            blocked_id = await _server_id(self.blocked)
+            may_be_blocked = peer_id is None or blocked_id is None or peer_id == blocked_id
+            if may_be_blocked:
+                return  # a peer that is refused by mistake dials again
+        peer_writer.write(greeting)
+        server_writer.write(connect_line)
         pumps = {
-            asyncio.create_task(_pump(reader, up_writer)),
-            asyncio.create_task(_pump(up_reader, writer)),
+            asyncio.create_task(_pump(peer_reader, server_writer)),
+            asyncio.create_task(_pump(server_reader, peer_writer)),
         }
         _, pending = await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
         for pump in pending:
@@ -81,25 +87,26 @@ class Relay(Struct, frozen=True):
 
 
 async def _first_line(reader: StreamReader) -> bytes:
-    """Read what a server says that dials: it does so before it is greeted, and counts the route once it is."""
+    """Return the line that a peer sends before it is greeted; empty if it sends none in time."""
     try:
-        async with asyncio.timeout(_FIRST_LINE):
+        async with asyncio.timeout(_FIRST_LINE_WITHIN):
             return await reader.readline()
     except TimeoutError:
         return b""
 
 
-def _dialer(hello: bytes) -> str | None:
+def _id_in_connect(line: bytes) -> str | None:
     # Routes name themselves by the server's id, which is new at every start.
-    if not hello.startswith(b"CONNECT "):
+    if not line.startswith(b"CONNECT "):
         return None
-    name = json.loads(hello[len(b"CONNECT ") :]).get("name")
+    name = json.loads(line[len(b"CONNECT ") :]).get("name")
     return name if isinstance(name, str) else None
 
 
 async def _server_id(address: tuple[str, int]) -> str | None:
+    """Return the ID of the server at a client port, from its greeting; ``None`` if it does not respond."""
     try:
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_HANDSHAKE_WITHIN):
             reader, writer = await asyncio.open_connection(*address)
             try:
                 line = await reader.readline()
@@ -123,9 +130,10 @@ def _address(text: str) -> tuple[str, int]:
 
 
 async def _main(arguments: list[str]) -> None:
-    relays = [
-        Relay(*(_address(text) for text in arguments[start : start + 3])) for start in range(0, len(arguments), 3)
-    ]
+    relays = []
+    for start in range(0, len(arguments), 3):
+        addresses = map(_address, arguments[start : start + 3])
+        relays.append(Relay(*addresses))
     await asyncio.gather(*(relay.serve() for relay in relays))
 
 

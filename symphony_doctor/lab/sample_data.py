@@ -35,7 +35,7 @@ async def fill(lab: LabServers, users: Sequence[str], mirror_replicas: int) -> N
             await buckets.create_buckets(symphony, names, lab.replicas)
         await asyncio.gather(*(fill_user(lab, name, mirror_replicas) for name in users))
     await wait_current(lab, within=_STREAMS_WITHIN, stuck=_REPLICA_WITHIN)
-    # on a busy machine a mirror can miss its first call, and would wait long for its second
+    # on a busy machine, a mirror's first request to its origin can be lost, and it would wait long before the next
     await mirrors.reconnect(lab, grace=_MIRRORS_WITHIN)
     await _require_files(lab)
 
@@ -54,20 +54,18 @@ async def load_account(lab: LabServers, account: str) -> None:
 
 
 async def _require_files(lab: LabServers) -> None:
-    """Wait until each server has written the files of its streams: its health does not tell."""
+    """Wait until each server has written the meta.inf of its file streams. Its health check does not show that."""
 
     async def complaint() -> str | None:
-        for server, accounts in seen.items():
+        for server, account, stream, detail in control.replicas_in(streams):
             store = lab.root / server / layout.STORAGE / "jetstream"
-            for account, details in accounts.items():
-                for name, detail in details.items():
-                    meta = store / account / "streams" / name / "meta.inf"
-                    if detail["config"]["storage"] == "file" and store.is_dir() and not meta.exists():
-                        return f"{account} > {name}: no files on {server}"
+            meta_file = store / account / "streams" / stream / "meta.inf"
+            if detail["config"]["storage"] == "file" and store.is_dir() and not meta_file.exists():
+                return f"{account} > {stream}: no files on {server}"
         return None
 
     async with lab.system_client() as system:
-        seen = await control.streams(system, expect=len(lab.state.nodes))
+        streams = await control.streams(system, expect=len(lab.state.nodes))
     await control.until(complaint, within=_REPLICA_WITHIN)
 
 
@@ -91,9 +89,10 @@ async def wait_healthy(lab: LabServers, *, within: float = HEALTHY_WITHIN) -> No
 
 
 async def wait_current(lab: LabServers, *names: str, within: float = 60.0, stuck: float = math.inf) -> None:
-    """Wait until every node answers the named ones, all agree on a meta leader and are current.
+    """Wait until all servers agree on a meta leader, have current replicas, and are healthy.
 
-    It is given up where nothing changes for ``stuck`` seconds.
+    The queries go through the nodes ``names``, or any node. Raises ``LabError`` after ``within`` seconds, or if
+    nothing changes for ``stuck`` seconds.
     """
     count = len(lab.state.nodes)
 
@@ -129,22 +128,24 @@ async def wait_leaderless(lab: LabServers, name: str, *, within: float = 60.0) -
 
 
 async def why_unsettled(system: Client, names: frozenset[str]) -> str | None:
-    """Return the first leader that these servers lack or disagree on, or ``None``."""
+    """Return why the servers ``names`` have not settled; ``None`` if they have.
+
+    They have settled if all respond, agree on a meta leader among them, and know a leader among them for each stream.
+    """
     count = len(names)
     answers = await control.ping(system, "JSZ", expect=count)
-    silent = names - answers.keys()
-    if silent:
-        return f"silent: {sorted(silent)}"
-    leaders = {(answers[name].get("meta_cluster") or {}).get("leader") for name in names}
-    if len(leaders) != 1 or not leaders <= names:
-        return f"meta leaders: {sorted(str(leader) for leader in leaders)}"
-    seen = await control.streams(system, expect=count)
-    for name in names & seen.keys():
-        for account, details in seen[name].items():
-            for stream, detail in details.items():
-                leader = (detail.get("cluster") or {}).get("leader")
-                if leader not in names:
-                    return f"{account} > {stream}: leader {leader!r} by {name}"
+    unresponsive = names - answers.keys()
+    if unresponsive:
+        return f"silent: {sorted(unresponsive)}"
+    meta_leaders = {(answers[name].get("meta_cluster") or {}).get("leader") for name in names}
+    if len(meta_leaders) != 1 or not meta_leaders <= names:
+        return f"meta leaders: {sorted(str(leader) for leader in meta_leaders)}"
+    streams = await control.streams(system, expect=count)
+    streams_of_servers = {name: streams[name] for name in names & streams.keys()}
+    for server, account, stream, detail in control.replicas_in(streams_of_servers):
+        leader = (detail.get("cluster") or {}).get("leader")
+        if leader not in names:
+            return f"{account} > {stream}: leader {leader!r} by {server}"
     return None
 
 
@@ -155,11 +156,12 @@ async def _start_complaint(lab: LabServers, system: Client) -> str | None:
 
 
 async def _meta_complaint(system: Client, count: int) -> str | None:
+    """Return why ``count`` servers do not form a complete and current meta group; ``None`` if they do."""
     answers = await control.ping(system, "JSZ", expect=count, window=1.0)
     if len(answers) < count:
         return f"{len(answers)} of {count} servers respond"
     if count == 1:
-        return None
+        return None  # a single server has no meta group
     metas = {name: answer.get("meta_cluster") or {} for name, answer in answers.items()}
     leaders = {meta.get("leader") for meta in metas.values()}
     leader = next(iter(leaders))
@@ -167,47 +169,51 @@ async def _meta_complaint(system: Client, count: int) -> str | None:
         return f"no agreement on a meta leader: {sorted(str(name) for name in leaders)}"
     if metas[leader].get("cluster_size") != count:
         return f"the meta group has {metas[leader].get('cluster_size')} of {count} members"
-    return _behind(f"meta group of {leader}", metas[leader], count - 1)
+    return _follower_complaint(f"meta group of {leader}", metas[leader], count - 1)
 
 
 async def _stream_complaint(system: Client, count: int) -> str | None:
-    seen = await control.streams(system, expect=count)
-    for server, accounts in seen.items():
-        for account, details in accounts.items():
-            for name, detail in details.items():
-                complaint = _replica_complaint(seen, server, account, name, detail)
-                if complaint is not None:
-                    return complaint
+    """Return what the first incomplete stream lacks; ``None`` if all have a leader and current replicas."""
+    streams = await control.streams(system, expect=count)
+    for replica in control.replicas_in(streams):
+        complaint = _replica_complaint(replica, streams)
+        if complaint is not None:
+            return complaint
     return None
 
 
-def _replica_complaint(
-    seen: control.Replies, server: str, account: str, name: str, detail: dict[str, Any]
-) -> str | None:
-    where = f"{account} > {name}"
+def _replica_complaint(replica: control.ReportedReplica, streams: control.Replies) -> str | None:
+    """Return what a stream lacks according to one server: a leader, or current replicas; ``None`` if nothing.
+
+    ``streams`` are the reports of all servers.
+    """
+    server, account, stream, detail = replica
+    label = f"{account} > {stream}"
     cluster = detail.get("cluster") or {}
     leader = cluster.get("leader")
     if not leader:
-        return f"{where}: no leader by {server}" if len(seen) > 1 else None
+        is_clustered = len(streams) > 1
+        return f"{label}: no leader by {server}" if is_clustered else None
     if leader != server:
-        return None
-    copies = sum(name in accounts.get(account, {}) for accounts in seen.values())
-    wanted = detail["config"]["num_replicas"]
-    if copies != wanted:
-        return f"{where}: {copies} of {wanted} servers have it"
-    return _behind(where, cluster, wanted - 1)
+        return None  # only the leader's list of replicas is reliable
+    actual_count = sum(stream in accounts.get(account, {}) for accounts in streams.values())
+    configured_count = detail["config"]["num_replicas"]
+    if actual_count != configured_count:
+        return f"{label}: {actual_count} of {configured_count} servers have it"
+    return _follower_complaint(label, cluster, configured_count - 1)
 
 
-def _behind(where: str, cluster: dict[str, Any], others: int) -> str | None:
+def _follower_complaint(label: str, cluster: dict[str, Any], expected_count: int) -> str | None:
+    """Return a complaint unless the leader of a Raft group reports the expected number of current followers."""
     replicas = cluster.get("replicas") or []
-    late = [item["name"] for item in replicas if not item.get("current") or item.get("offline")]
-    if late or len(replicas) != others:
-        return f"{where}: {len(replicas)} of {others} replicas, not current: {late}"
+    lagging = [replica["name"] for replica in replicas if not replica.get("current") or replica.get("offline")]
+    if lagging or len(replicas) != expected_count:
+        return f"{label}: {len(replicas)} of {expected_count} replicas, not current: {lagging}"
     return None
 
 
 async def health_complaint(system: Client, count: int) -> str | None:
     """Return what keeps ``count`` servers from being healthy, or ``None``."""
     answers = await control.ping(system, "HEALTHZ", expect=count)
-    ill = {name: answer for name, answer in answers.items() if answer.get("status") != "ok"}
-    return f"HEALTHZ: {ill}" if ill or len(answers) < count else None
+    unhealthy = {name: answer for name, answer in answers.items() if answer.get("status") != "ok"}
+    return f"HEALTHZ: {unhealthy}" if unhealthy or len(answers) < count else None

@@ -16,14 +16,22 @@ _PROGRAM = "nats-server"
 
 
 def find_server(asked: Path | None = None) -> Path:
-    """Find the binary: asked for, from the environment, the PyPI package's, beside Python, on PATH."""
-    named = asked or os.environ.get(ENVIRONMENT_VARIABLE)
-    places = [named] if named else [_from_distribution(), Path(sys.executable).parent / _PROGRAM, which(_PROGRAM)]
-    for path in (Path(str(each)) for each in places if each):
+    """Return the path of nats-server. Raises ``LabError`` if there is none.
+
+    A path in ``asked`` or in the environment must be the program. Without one, search the PyPI package, the
+    directory of Python, and PATH.
+    """
+    chosen_path = asked or os.environ.get(ENVIRONMENT_VARIABLE)
+    places = (
+        [chosen_path]
+        if chosen_path
+        else [_from_distribution(), Path(sys.executable).parent / _PROGRAM, which(_PROGRAM)]
+    )
+    for path in (Path(str(place)) for place in places if place):
         if path.is_file() and os.access(path, os.X_OK):
             return path.resolve()
-    if named:
-        raise LabError(f"{named} is not executable")
+    if chosen_path:
+        raise LabError(f"{chosen_path} is not executable")
     raise LabError(
         f"cannot find nats-server. Run pip install 'symphony-doctor[lab]', or set {ENVIRONMENT_VARIABLE} to its path"
     )

@@ -83,8 +83,8 @@ class LabServers:
     async def stop(self) -> None:
         """Stop all that was started; the directories stay."""
         state = self.state
-        owned = [node.process for node in state.nodes if node.process is not None]
-        await processes.stop([*owned, *state.helpers])
+        servers = [node.process for node in state.nodes if node.process is not None]
+        await processes.stop([*servers, *state.helpers])
         for node in state.nodes:
             # A relay that stood before the node is gone: it listens at its own place again.
             node.process = None
@@ -122,11 +122,11 @@ class LabServers:
     async def start_directory(self, name: str) -> None:
         """Start the node whose directory in the lab has this name, at the addresses that its own files name now."""
         address = layout.read_address(self.root / name, name)
-        known = next((each for each in self.state.nodes if each.address.name == name), None)
-        if known is None:
+        state = next((node for node in self.state.nodes if node.address.name == name), None)
+        if state is None:
             self.state.nodes.append(NodeState(address=address))
         else:
-            known.address = address
+            state.address = address
         await self.start_node(name)
 
     async def restart_node(self, name: str) -> None:

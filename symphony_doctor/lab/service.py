@@ -23,7 +23,11 @@ SUBJECT = "cirata.services.cluster.info"
 
 
 async def serve(root: Path) -> None:
-    """Answer until the process is stopped; lab.json is read for each request."""
+    """Serve the cluster information of the lab in ``root`` until the process is stopped.
+
+    The response has the number of nodes and of replicas. lab.json is read for each request, because a fault can
+    change it.
+    """
 
     async def answer(request: Request) -> None:
         state = load_state(root)
@@ -32,7 +36,7 @@ async def serve(root: Path) -> None:
         await request.respond(json.dumps(document).encode())
 
     async def ignore(_: Exception) -> None:
-        """Say nothing: the client connects again by itself."""
+        """Ignore an error: the client connects again by itself."""
 
     client = await nats.connect(
         servers=[f"nats://{node.address.host}:{node.address.client_port}" for node in load_state(root).nodes],

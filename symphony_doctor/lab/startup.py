@@ -15,7 +15,7 @@ from symphony_doctor.polling import poll
 RUN = "run"
 _GREETING_WITHIN = 20.0
 _POLL = 0.02
-_LAST_WORDS = 2000
+_MAX_OUTPUT_CHARACTERS = 2000
 
 
 def start_server(root: Path, lab: LabState, node: NodeState, directory: Path | None = None) -> Process:
@@ -32,18 +32,18 @@ def start_server(root: Path, lab: LabState, node: NodeState, directory: Path | N
 
 
 def start_uis(root: Path, lab: LabState) -> list[Process]:
-    """Start what answers on the UI ports: one process for all nodes, or one in each network namespace."""
-    apart = [node.address for node in lab.nodes if node.address.namespace is not None]
-    if not apart:
+    """Start the program that serves the UI ports: one process for all nodes, or one in each network namespace."""
+    in_namespaces = [node.address for node in lab.nodes if node.address.namespace is not None]
+    if not in_namespaces:
         return [start_helper(root, lab, "http", str(root))]
     return [
-        start_helper(root, lab, "http", str(root), f"{http.ONLY}{each.name}", namespace=each.namespace)
-        for each in apart
+        start_helper(root, lab, "http", str(root), f"{http.ONLY}{address.name}", namespace=address.namespace)
+        for address in in_namespaces
     ]
 
 
 def uis(lab: LabState) -> list[Process]:
-    """Return what answers on the UI ports, as far as it was started."""
+    """Return the processes that were started to serve the UI ports."""
     return [helper for helper in lab.helpers if _program("http") in helper.command]
 
 
@@ -63,20 +63,24 @@ def _program(module: str) -> str:
 
 
 async def greets(root: Path, lab: LabState, node: NodeState) -> None:
-    """Wait until a server speaks on its client port, and its UI port answers; a server that ended says why."""
-    silent = None
+    """Wait until a node's client port and UI port respond. Raises ``LabError``, with its error if the server ends."""
+    port_name = None
     async for _ in poll(_GREETING_WITHIN, _POLL):
-        if (silent := await _silent_port(lab, node)) is None:
+        if (port_name := await _unresponsive_port(lab, node)) is None:
             return
         check(root, node)
-    raise LabError(f"{node.address.name}: the {silent} port does not respond within {_GREETING_WITHIN:g} s")
+    raise LabError(f"{node.address.name}: the {port_name} port does not respond within {_GREETING_WITHIN:g} s")
 
 
-async def _silent_port(lab: LabState, node: NodeState) -> str | None:
+async def _unresponsive_port(lab: LabState, node: NodeState) -> str | None:
+    """Return which port of a node does not respond yet, "client" or "UI"; ``None`` if both do.
+
+    Raises ``PortClashError`` if another program has the UI port.
+    """
     if not await http.sends_greeting(node.address.host, node.address.client_port):
         return "client"
     # the program that answers on the UI ports starts more slowly than a server
-    if any(each.alive for each in uis(lab)):
+    if any(process.alive for process in uis(lab)):
         status = await control.http_status(node.address.ui_port, http.PING, node.address.host)
         if status is None:
             return "UI"
@@ -87,20 +91,21 @@ async def _silent_port(lab: LabState, node: NodeState) -> str | None:
 
 
 def check(root: Path, node: NodeState) -> None:
-    """Raise the last words of a server that ended by itself."""
+    """Raise ``LabError`` with the last error of a server if it has ended by itself."""
     if node.process is not None and not node.process.alive:
         name = node.address.name
-        words = _last_words(root, name)
-        kind = PortClashError if "address already in use" in words else LabError
-        raise kind(f"{name}: the server stopped during its start: {words}")
+        error = _last_error(root, name)
+        error_type = PortClashError if "address already in use" in error else LabError
+        raise error_type(f"{name}: the server stopped during its start: {error}")
 
 
-def _last_words(root: Path, name: str) -> str:
+def _last_error(root: Path, name: str) -> str:
+    """Return the last error line of a server's log or output, or else the end of its output."""
     for path in (root / name / layout.NATS_LOG, root / RUN / f"{name}.out"):
         text = path.read_text(errors="replace").strip() if path.exists() else ""
         fatal = [line for line in text.splitlines() if "[FTL]" in line or "[ERR]" in line]
         if fatal:
             return fatal[-1]
         if text and path.suffix == ".out":
-            return text[-_LAST_WORDS:]
+            return text[-_MAX_OUTPUT_CHARACTERS:]
     return "its log is empty"

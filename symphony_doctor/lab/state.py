@@ -80,6 +80,7 @@ def _write(path: Path, value: LabState | Keys) -> None:
 
 
 def _read(path: Path, kind: type[T], what: str) -> T:
+    """Decode a JSON file of a lab. Raises ``LabError``, whose message calls the content ``what``."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
     except FileNotFoundError:

@@ -31,16 +31,18 @@ class Fault(Struct, frozen=True):
 
     @property
     def description(self) -> str:
-        """Say in one line what it does."""
+        """Return the first line of the docstring of ``cause``."""
         return (self.cause.__doc__ or "").partition("\n")[0]
 
     async def make(self, lab: LabServers, node: str | None = None, **options: str) -> MadeFault:
         """Break a lab. Raises ``LabError`` if it is too small, or has no such node."""
-        everyone = names(lab)
-        if len(everyone) < self.least:
-            raise LabError(f"this fault needs a lab of {self.least} nodes or more, not {len(everyone)}")
-        usual = "" if self.usual is None else everyone[self.usual % len(everyone)]
-        return replace(await self.cause(lab, lab.node(node).name if node else usual, **options), fault=self.name)
+        all_nodes = names(lab)
+        if len(all_nodes) < self.least:
+            raise LabError(f"this fault needs a lab of {self.least} nodes or more, not {len(all_nodes)}")
+        default_node = "" if self.usual is None else all_nodes[self.usual % len(all_nodes)]
+        node_name = lab.node(node).name if node else default_node
+        outcome = await self.cause(lab, node_name, **options)
+        return replace(outcome, fault=self.name)
 
 
 _ALL = (

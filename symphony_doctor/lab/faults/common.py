@@ -51,7 +51,7 @@ def another(lab: LabServers, node: str, named: str | None) -> str:
 
 
 def user(lab: LabServers, name: str | None) -> AccountKeys:
-    """Choose a user account: the named one, or the first."""
+    """Return the user account with this name or key; the first one if ``name`` is ``None``."""
     for account in lab.keys.users:
         if name in (None, account.name, account.key):
             return account
@@ -91,19 +91,22 @@ async def reconfigure(lab: LabServers, node: str, old: str, new: str) -> None:
 
 
 def edit_symphony_config(lab: LabServers, node: str, key: str, value: str | None) -> str:
-    """Change one key of a symphony.config, by its dotted path; the value it has now."""
+    """Set one key of a symphony.config, given by its dotted path, and return the new value.
+
+    Without a ``value``, a suffix is added to the old one. Raises ``LabError`` if the key does not exist.
+    """
     path = lab.node(node).directory / layout.SYMPHONY_CONFIG
     document: dict[str, Any] = json.loads(path.read_text())
-    holder: Any = document
-    *parents, last = key.split(".")
+    section: Any = document
+    *parents, field = key.split(".")
     for parent in parents:
-        holder = holder.get(parent) if isinstance(holder, dict) else None
-    if not isinstance(holder, dict) or last not in holder:
+        section = section.get(parent) if isinstance(section, dict) else None
+    if not isinstance(section, dict) or field not in section:
         raise LabError(f"{path}: no key {key}")
-    changed = value if value is not None else f"{holder[last]}-changed"
-    holder[last] = changed
+    new_value = value if value is not None else f"{section[field]}-changed"
+    section[field] = new_value
     layout.write_private(path, json.dumps(document, indent=2) + "\n")
-    return changed
+    return new_value
 
 
 async def stop_all(lab: LabServers, nodes: tuple[str, ...]) -> None:

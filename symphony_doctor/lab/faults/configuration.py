@@ -57,16 +57,18 @@ async def resolver_interval(lab: LabServers, name: str, *, interval: str = "10m"
 
 async def port_clash(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Give two nodes on one host the same client port."""
-    far = common.another(lab, name, peer)
-    own = lab.node(name).client_port
-    taken = lab.node(far).client_port
+    other_node = common.another(lab, name, peer)
+    old_port = lab.node(name).client_port
+    taken_port = lab.node(other_node).client_port
     await lab.stop_node(name)
-    common.edit_nats_config(lab, name, f"\nport: {own}\n", f"\nport: {taken}\n")
+    common.edit_nats_config(lab, name, f"\nport: {old_port}\n", f"\nport: {taken_port}\n")
     with suppress(PortClashError):
         await lab.start_node(name)
-        # the port greets, though by the other server: only its own log tells
+        # the start can seem to succeed, because the other server greets on that port
         await lab.stop_node(name)
     if lab.node(name).pid is not None:
-        raise LabError(f"{name} runs although {far} uses its port")
+        raise LabError(f"{name} runs although {other_node} uses its port")
     await common.settle_without(lab, name)
-    return MadeFault(f"{name} uses the client port of {far}", nodes=tuple(sorted((name, far))), key=str(taken))
+    return MadeFault(
+        f"{name} uses the client port of {other_node}", nodes=tuple(sorted((name, other_node))), key=str(taken_port)
+    )

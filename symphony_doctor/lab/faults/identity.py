@@ -21,20 +21,21 @@ _DAY = 86400
 
 async def wizard_per_node(lab: LabServers, node: str) -> MadeFault:
     """Set up all nodes except the first, or one node, with the setup wizard."""
-    chosen = (node,) if node else common.names(lab)[1:]
-    # The page has the primary restarted too, once its cluster block is there.
-    restarted = chosen if node else common.names(lab)
-    await common.stop_all(lab, restarted)
-    for name in chosen:
-        _forget(lab, name)
-        _give_identity(lab, name, create_identity())
-    await common.start_all(lab, restarted)
-    rest = common.others(lab, *chosen)
-    if len(rest) * 2 > len(common.names(lab)):
-        await sample_data.wait_settled(lab, rest)
+    wizard_nodes = (node,) if node else common.names(lab)[1:]
+    # The product's High Availability page restarts the primary too, once it has its cluster block.
+    restarted_nodes = wizard_nodes if node else common.names(lab)
+    await common.stop_all(lab, restarted_nodes)
+    for name in wizard_nodes:
+        _erase_data(lab, name)
+        _write_identity(lab, name, create_identity())
+    await common.start_all(lab, restarted_nodes)
+    untouched_nodes = common.others(lab, *wizard_nodes)
+    has_quorum = len(untouched_nodes) * 2 > len(common.names(lab))
+    if has_quorum:
+        await sample_data.wait_settled(lab, untouched_nodes)
     else:
-        await sample_data.wait_leaderless(lab, rest[0])
-    return MadeFault(f"the setup wizard ran on {', '.join(chosen)}", nodes=chosen)
+        await sample_data.wait_leaderless(lab, untouched_nodes[0])
+    return MadeFault(f"the setup wizard ran on {', '.join(wizard_nodes)}", nodes=wizard_nodes)
 
 
 async def config_drift(lab: LabServers, name: str, *, key: str = "oidc.issuer", value: str | None = None) -> MadeFault:
@@ -49,12 +50,12 @@ async def config_drift(lab: LabServers, name: str, *, key: str = "oidc.issuer", 
 async def wizard_showing(lab: LabServers, name: str) -> MadeFault:
     """Reset one node, so that it shows the setup wizard."""
     await lab.stop_node(name)
-    _forget(lab, name)
+    _erase_data(lab, name)
     directory = lab.node(name).directory
     (directory / layout.NATS_CONFIG).unlink()
     document = json.loads((directory / layout.SYMPHONY_CONFIG).read_text())
-    kept = {key: document[key] for key in ("naming", "network")}
-    layout.write_private(directory / layout.SYMPHONY_CONFIG, json.dumps(kept, indent=2) + "\n")
+    before_setup = {key: document[key] for key in ("naming", "network")}
+    layout.write_private(directory / layout.SYMPHONY_CONFIG, json.dumps(before_setup, indent=2) + "\n")
     lab.node_state(name).in_setup = True
     lab.save()
     await common.settle_without(lab, name)
@@ -72,28 +73,32 @@ async def operator_differs(lab: LabServers, name: str) -> MadeFault:
 
 async def system_account_differs(lab: LabServers, name: str) -> MadeFault:
     """Give one node a different system account."""
-    own = lab.keys.identity
-    changed = sign_all(replace(own, system=replace(own.system, seed=create_seed(Kind.ACCOUNT))))
-    await _restart_as(lab, name, replace(changed, symphony=own.symphony))
-    return MadeFault(f"{name} has a different system account", nodes=(name,), account=own.system.key)
+    identity = lab.keys.identity
+    changed = sign_all(replace(identity, system=replace(identity.system, seed=create_seed(Kind.ACCOUNT))))
+    await _restart_as(lab, name, replace(changed, symphony=identity.symphony))
+    return MadeFault(f"{name} has a different system account", nodes=(name,), account=identity.system.key)
 
 
 async def preload_differs(lab: LabServers, name: str) -> MadeFault:
     """Put an older JWT of the Symphony account into one node's resolver_preload."""
-    own = lab.keys.identity
-    older = sign_symphony(own, issued_at=(jwts.decode(own.symphony.jwt).issued_at or 0) - _DAY)
-    await common.reconfigure(lab, name, f"{own.symphony.key}: {own.symphony.jwt}", f"{own.symphony.key}: {older}")
-    return MadeFault(f"{name} preloads an older JWT of the Symphony account", nodes=(name,), account=own.symphony.key)
+    identity = lab.keys.identity
+    older = sign_symphony(identity, issued_at=(jwts.decode(identity.symphony.jwt).issued_at or 0) - _DAY)
+    await common.reconfigure(
+        lab, name, f"{identity.symphony.key}: {identity.symphony.jwt}", f"{identity.symphony.key}: {older}"
+    )
+    return MadeFault(
+        f"{name} preloads an older JWT of the Symphony account", nodes=(name,), account=identity.symphony.key
+    )
 
 
-def _forget(lab: LabServers, name: str) -> None:
+def _erase_data(lab: LabServers, name: str) -> None:
     directory = lab.node(name).directory
     for folder in (layout.STORAGE, layout.ACCOUNTS):
         shutil.rmtree(directory / folder)
         (directory / folder).mkdir(mode=0o700)
 
 
-def _give_identity(lab: LabServers, name: str, identity: Identity) -> None:
+def _write_identity(lab: LabServers, name: str, identity: Identity) -> None:
     node = lab.node(name)
     layout.write_node(node.directory, node, common.addresses(lab), identity, tls=lab.state.tls)
     for kind, account in (("system", identity.system), ("symphony", identity.symphony)):
@@ -102,6 +107,6 @@ def _give_identity(lab: LabServers, name: str, identity: Identity) -> None:
 
 async def _restart_as(lab: LabServers, name: str, identity: Identity) -> None:
     await lab.stop_node(name)
-    _give_identity(lab, name, identity)
+    _write_identity(lab, name, identity)
     await lab.start_node(name)
     await common.settle_without(lab, name)

@@ -27,11 +27,11 @@ async def cluster_name(lab: LabServers, name: str, *, value: str = "symphony-clu
 
 async def missing_route(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Remove a configured route between two nodes; they still connect through the others."""
-    far = common.another(lab, name, peer or common.others(lab, name)[-1])
-    listed = [address for address in common.addresses(lab) if address.name != name]
-    kept = [address for address in listed if address.name != far]
-    await common.reconfigure(lab, name, layout.routes(listed), layout.routes(kept))
-    return MadeFault(f"{name} has no route to {far}", nodes=(name, far), key="cluster.routes")
+    other_node = common.another(lab, name, peer or common.others(lab, name)[-1])
+    old_routes = [address for address in common.addresses(lab) if address.name != name]
+    new_routes = [address for address in old_routes if address.name != other_node]
+    await common.reconfigure(lab, name, layout.routes(old_routes), layout.routes(new_routes))
+    return MadeFault(f"{name} has no route to {other_node}", nodes=(name, other_node), key="cluster.routes")
 
 
 async def unknown_route(lab: LabServers, name: str) -> MadeFault:
@@ -44,9 +44,9 @@ async def unknown_route(lab: LabServers, name: str) -> MadeFault:
 
 async def route_password(lab: LabServers, name: str) -> MadeFault:
     """Set a password for routes that differs on one node."""
-    for each in common.names(lab):
-        secret = "autumn-2" if each == name else "spring"
-        path = lab.node(each).directory / layout.NATS_CONFIG
+    for node in common.names(lab):
+        secret = "autumn-2" if node == name else "spring"
+        path = lab.node(node).directory / layout.NATS_CONFIG
         text = path.read_text().replace("nats-route://", f"nats-route://route:{secret}@")
         block = f"  authorization {{ user: route, password: {secret}, timeout: 3 }}\n"
         layout.write_private(path, text.replace("cluster {\n", "cluster {\n" + block))
@@ -60,26 +60,17 @@ async def foreign_cluster(lab: LabServers, name: str, *, host: str = HOST) -> Ma
     """Add a route to another cluster, so that both clusters connect."""
     if lab.state.tls:
         raise LabError("this fault needs a lab without TLS, because the other cluster has no certificates")
-    names = ("other1", "other2")
-    with Reservation(4 * len(names)) as free:
-        ports = iter(free.ports)
-        foreign = tuple(
-            layout.NodeAddress(each, next(ports), next(ports), next(ports), next(ports), host) for each in names
-        )
-    identity = create_identity()
-    for each in foreign:
-        directory = lab.root / "other-cluster" / each.name
-        layout.write_node(directory, each, foreign, identity)
-        lab.state.helpers.append(startup.start_server(lab.root, lab.state, NodeState(each), directory))
-    lab.save()
-    address = f"{host}:{foreign[0].route_port}"
+    foreign_nodes = _start_other_cluster(lab, host)
+    foreign_names = {node.name for node in foreign_nodes}
+    address = f"{host}:{foreign_nodes[0].route_port}"
     await common.reconfigure(lab, name, "  routes: [\n", f"  routes: [\n    nats-route://{address},\n")
 
     async def complaint() -> str | None:
         answers = await control.ping(system, "ROUTEZ", expect=len(common.names(lab)))
-        for each, answer in answers.items():
-            if not {*names} <= {route["remote_name"] for route in answer.get("routes", ())}:
-                return f"{each} has no routes to the other cluster"
+        for server, answer in answers.items():
+            peers = {route["remote_name"] for route in answer.get("routes", ())}
+            if not foreign_names <= peers:
+                return f"{server} has no routes to the other cluster"
         return None
 
     async with lab.system_client(name) as system:
@@ -87,12 +78,29 @@ async def foreign_cluster(lab: LabServers, name: str, *, host: str = HOST) -> Ma
     return MadeFault(f"{name} has a route to another cluster", nodes=(name,), key=address)
 
 
+def _start_other_cluster(lab: LabServers, host: str) -> tuple[layout.NodeAddress, ...]:
+    """Start a cluster of two servers with an identity of its own, and return their addresses. It stops with the lab."""
+    names = ("other1", "other2")
+    with Reservation(4 * len(names)) as reservation:
+        ports = iter(reservation.ports)
+        nodes = tuple(
+            layout.NodeAddress(name, next(ports), next(ports), next(ports), next(ports), host) for name in names
+        )
+    identity = create_identity()
+    for node in nodes:
+        directory = lab.root / "other-cluster" / node.name
+        layout.write_node(directory, node, nodes, identity)
+        lab.state.helpers.append(startup.start_server(lab.root, lab.state, NodeState(node), directory))
+    lab.save()
+    return nodes
+
+
 async def duplicate_server_name(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Give two nodes the same server_name."""
-    far = common.another(lab, name, peer)
-    common.edit_nats_config(lab, name, f"server_name: {name}\n", f"server_name: {far}\n")
+    other_node = common.another(lab, name, peer)
+    common.edit_nats_config(lab, name, f"server_name: {name}\n", f"server_name: {other_node}\n")
     await lab.restart_node(name)
-    return MadeFault(f"server_name is {far} on {name}", nodes=(name, far), key="server_name")
+    return MadeFault(f"server_name is {other_node} on {name}", nodes=(name, other_node), key="server_name")
 
 
 async def dead_node(lab: LabServers, name: str) -> MadeFault:
@@ -125,48 +133,46 @@ async def quorum_lost(lab: LabServers, survivor: str) -> MadeFault:
 async def route_partition(lab: LabServers, name: str, *, peer: str | None = None) -> MadeFault:
     """Cut the connection between two nodes, but not to the others.
 
-    Both servers listen for routes on another loopback address at the same port; in their old place
-    stands a relay that lets all nodes through but the one cut off.
+    Both servers move their route port to another loopback address. A relay takes the old address of each, and lets all
+    nodes through except the other of the two.
     """
     if lab.state.tls:
         raise LabError("this fault needs a lab without TLS")
-    ends = (name, common.another(lab, name, peer))
-    # Led by a node that both ends reach, nothing changes hands when they lose each other.
-    middle = common.others(lab, *ends)[0]
-    await leadership.move_leaders(lab, middle)
-    relays: list[str] = []
-    for end, far in (ends, ends[::-1]):
-        port = lab.node(end).route_port
-        relays += (f"{HOST}:{port}", f"{_BEHIND_RELAY}:{port}", f"{HOST}:{lab.node(far).client_port}")
-        lab.node_state(end).arguments = (
-            "-cluster",
-            f"nats://{_BEHIND_RELAY}:{port}",
-            "-cluster_advertise",
-            f"{HOST}:{port}",
-        )
-    lab.state.helpers.append(startup.start_helper(lab.root, lab.state, "relay", *relays))
+    other_end = common.another(lab, name, peer)
+    ends = (name, other_end)
+    # If a node that both ends reach leads everything, no leader changes when they lose each other.
+    third_node = common.others(lab, *ends)[0]
+    await leadership.move_leaders(lab, third_node)
+    relay_arguments: list[str] = []
+    for node, blocked_node in ((name, other_end), (other_end, name)):
+        port = lab.node(node).route_port
+        relay_address = f"{HOST}:{port}"
+        server_address = f"{_BEHIND_RELAY}:{port}"
+        relay_arguments += (relay_address, server_address, f"{HOST}:{lab.node(blocked_node).client_port}")
+        lab.node_state(node).arguments = ("-cluster", f"nats://{server_address}", "-cluster_advertise", relay_address)
+    lab.state.helpers.append(startup.start_helper(lab.root, lab.state, "relay", *relay_arguments))
     lab.save()
-    for end in ends:
-        await lab.restart_node(end)
-        await sample_data.wait_current(lab, middle)
-    await wait_until_cut(lab, *ends)
-    return MadeFault(f"{ends[0]} and {ends[1]} cannot connect to each other", nodes=ends)
+    for node in ends:
+        await lab.restart_node(node)
+        await sample_data.wait_current(lab, third_node)
+    await wait_until_cut(lab, name, other_end)
+    return MadeFault(f"{name} and {other_end} cannot connect to each other", nodes=ends)
 
 
-async def wait_until_cut(lab: LabServers, one: str, two: str) -> None:
-    """Wait until two nodes have routes to all others and none to each other."""
-    middle = common.others(lab, one, two)
+async def wait_until_cut(lab: LabServers, first: str, second: str) -> None:
+    """Wait until two nodes have routes to all others and none to each other, and the cluster has settled."""
+    other_nodes = common.others(lab, first, second)
     count = len(common.names(lab))
 
     async def complaint() -> str | None:
         answers = await control.ping(system, "ROUTEZ", expect=count)
-        for end, far in ((one, two), (two, one)):
-            seen = {route["remote_name"] for route in answers.get(end, {}).get("routes", ())}
-            if seen != set(common.others(lab, end, far)):
-                return f"{end} has routes to {sorted(seen)}"
+        for node, cut_node in ((first, second), (second, first)):
+            peers = {route["remote_name"] for route in answers.get(node, {}).get("routes", ())}
+            if peers != set(common.others(lab, node, cut_node)):
+                return f"{node} has routes to {sorted(peers)}"
         return None
 
-    async with lab.system_client(middle[0]) as system:
+    async with lab.system_client(other_nodes[0]) as system:
         await control.until(complaint, within=30)
-    await sample_data.wait_settled(lab, (middle[0], one, two, *middle[1:]))
-    await mirrors.reconnect(lab, middle[0])
+    await sample_data.wait_settled(lab, (other_nodes[0], first, second, *other_nodes[1:]))
+    await mirrors.reconnect(lab, other_nodes[0])
