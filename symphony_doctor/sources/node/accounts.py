@@ -74,7 +74,7 @@ class ResolverDirectory(PartialRead):
         )
         return Seen(files, str(self.directory), lacking)
 
-    def is_fixed(self) -> bool:
+    def is_link_or_mount_point(self) -> bool:
         """Tell whether the directory is itself a symbolic link or a mount point."""
         if not isinstance(self._names, Seen):
             return False

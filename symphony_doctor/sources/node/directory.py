@@ -213,7 +213,7 @@ class NodeReader:
             if user:
                 resolver = self._accounts.directory
                 denied += denied_in_resolver(resolver, self.files.tree(resolver), user, self.files)
-            self._is_resolver_link_or_mount = self._accounts.is_fixed()
+            self._is_resolver_link_or_mount = self._accounts.is_link_or_mount_point()
         self._layout = layout
         self._denied = tuple(denied)
         if denied and self.container is not None:
