@@ -88,8 +88,9 @@ class Assignments:
             # a key without a name stands for the streams of an account that were not read in time
             keys = [key for key in self._unassigned_on(node) if key.name]
             # a server neither loads nor deletes the streams of an account that it does not trust
-            ignored = frozenset(self.identity.refused_streams(node) if keys else ())
-            streams_by_node[node.name] = tuple(sorted((key for key in keys if key not in ignored), key=astuple))
+            untrusted = frozenset(self.identity.refused_streams(node) if keys else ())
+            at_risk = [key for key in keys if key not in untrusted]
+            streams_by_node[node.name] = tuple(sorted(at_risk, key=astuple))
         return {name: streams for name, streams in streams_by_node.items() if streams}
 
     @cached_property
@@ -148,7 +149,10 @@ class Assignments:
         return any(meta_leader(node) for node in self._cluster.nodes)
 
     def _live_assignments(self) -> dict[StreamKey, Assignment]:
-        """Return an assignment for each stream that a running server reports with a Raft group."""
+        """Return an assignment for each stream that a running server reports with a Raft group.
+
+        Servers report no Raft group for a stream with one replica, so such a stream is omitted.
+        """
         assignments: dict[StreamKey, Assignment] = {}
         for stream in self._cluster.streams:
             state = stream.state
@@ -182,7 +186,7 @@ class Assignments:
         counts if the cluster has no assignment for it. If the assignments are unknown, none counts.
         """
         if not will_be_clustered(node, self._cluster) or has_unusable_system_account(node):
-            return []
+            return []  # the node will run without a meta group, or will not start at all
         if node.name in self._nodes_with_new_meta_group:
             # a new meta group knows no stream at all
             return [] if self.assignments is None else list(held_streams(node))
@@ -257,7 +261,7 @@ class Assignments:
         accounts: set[str] = set()
         for node in self._cluster.nodes:
             if node.directory is None and isinstance(node.accounts, Missing):
-                continue
+                continue  # the doctor was given no files of this node
             if isinstance(node.accounts, Missing) or not node.accounts.value:
                 return None
             accounts |= node.accounts.value

@@ -30,8 +30,8 @@ def is_blind(cluster: Cluster) -> bool:
 def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
     """Tell whether the restart that gives the doctor the system account may interrupt the cluster's quorum.
 
-    That holds if waiting cannot help, because the only missing peers never return: the ``lost`` nodes, or stale peers.
-    Their removal needs the system account. It never holds with gateways or with a replicated memory stream.
+    It may if waiting for a safe moment cannot help, because the only missing peers never return: the ``lost`` nodes,
+    or stale peers. Their removal needs the system account. It never may with gateways or a replicated memory stream.
     """
     lacks_peers = any(node.is_down for node in cluster.nodes) or quorum_of(cluster).size > cluster.size
     surviving = [node for node in cluster.nodes if node.name not in lost]
@@ -39,13 +39,14 @@ def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
     if not lacks_peers or not are_survivors_connected:
         return False
     # a replica in memory starts empty, and its group can then need every peer to elect a leader
-    if any(not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams):
-        return False
-    return not has_gateways(cluster)
+    has_replicated_memory_stream = any(
+        not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams
+    )
+    return not has_replicated_memory_stream and not has_gateways(cluster)
 
 
 def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent:
-    """Return the objections that a person accepts with the restart that gives the doctor the system account.
+    """Return the risks that a person accepts with the restart that gives the doctor the system account.
 
     On a single server, these are all except a lost quorum and the loss of data on disk. With ``pauses``, the plan
     announces that the cluster loses its quorum, so any unavailability is accepted. Otherwise only that of single copies
@@ -78,14 +79,17 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
     if risk := _risk_of_incomplete_leader(cluster, node):
         return f"{name} must not {operation} now: {risk}"
-    consent = consent_to_restart(cluster, node, pauses=pauses)
-    if objections := gate.without_consent((name,), operation, consent):
-        return f"{name} must not {operation} now: {objections[0].clause}"
+    accepted_risks = consent_to_restart(cluster, node, pauses=pauses)
+    if refusals := gate.without_consent((name,), operation, accepted_risks):
+        return f"{name} must not {operation} now: {refusals[0].clause}"
     return ""
 
 
 def uncompared_replicas(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
-    """Return the streams of which a running node may lack messages, unless its server reports its replicas."""
+    """Return the streams of which a running node may lack messages, by the traces on its disk.
+
+    The result is empty if the node's server reports its replicas, because these can then be compared.
+    """
     if not node.is_up or isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen):
         return ()
     return _copied_interest_streams(cluster, node) or replicas_with_gaps(node)
@@ -106,21 +110,27 @@ def replicas_with_gaps(node: Node) -> tuple[StreamKey, ...]:
 
 
 def _copied_interest_streams(cluster: Cluster, node: Node) -> tuple[StreamKey, ...]:
-    """Return the interest streams that have older messages than the store of a node.
+    """Return the interest streams on a node that have messages from before the node's store began.
 
-    Its server had to copy these messages, and may have dropped some.
+    Its server had to copy these messages from its peers, and may have dropped some.
     """
-    began_at = node.store.get().began_at
+    store_began_at = node.store.get().began_at
     streams = set()
     for other in cluster.nodes:
-        if isinstance(other.store, Seen) and other.store.value.began_at < began_at - timing.CLOCK_TOLERANCE:
-            messages = other.store.value.oldest_interest_messages
-            streams |= {StreamKey(oldest.account, oldest.stream) for oldest in messages if oldest.written_at < began_at}
+        other_store = other.store.value if isinstance(other.store, Seen) else None
+        if other_store is None or other_store.began_at >= store_began_at - timing.CLOCK_TOLERANCE:
+            continue  # only an older store can have such messages
+        for oldest_message in other_store.oldest_interest_messages:
+            if oldest_message.written_at < store_began_at:
+                streams.add(StreamKey(oldest_message.account, oldest_message.stream))
     return tuple(sorted(streams & set(stream_directories(node))))
 
 
 def _risk_of_incomplete_leader(cluster: Cluster, node: Node) -> str:
-    """Return which uncompared replica could take the lead from a running node; empty if none, or if it has one too."""
+    """Return a clause if a replica that may lack messages could take the lead when a running node restarts.
+
+    Empty if no node has such a replica, or if this node has one itself.
+    """
     if not node.is_up or uncompared_replicas(cluster, node):
         return ""
     for other in cluster.nodes:
@@ -169,7 +179,7 @@ def is_cut_off(cluster: Cluster, node: Node) -> bool:
     for stream in cluster.streams:
         state = stream.state
         if not stream.by_leader or state is None or not state.replicas:
-            continue
+            continue  # only the leader of a replicated stream reports its contact with the replicas
         if state.leader == node.peer_name:
             return False
         replicas.extend(replica for replica in state.replicas if replica.name == node.peer_name)

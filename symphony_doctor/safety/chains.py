@@ -32,7 +32,7 @@ class IncompleteChain(Struct, frozen=True):
 
 def incomplete_chains(cluster: Cluster) -> tuple[IncompleteChain, ...]:
     """Return the certificate chains, on ports and in files, that peers or clients refuse for a missing intermediate."""
-    evidence = _Evidence(cluster)
+    evidence = _TrustEvidence(cluster)
     incomplete = []
     for node in cluster.nodes:
         for entry, chain in _chains(route_certificates(node)):
@@ -93,7 +93,7 @@ def _any_accepts(ca_files: Iterable[RouteTrust], chain: Chain) -> bool:
     return False
 
 
-class _Evidence:
+class _TrustEvidence:
     """The chains and CA files of all nodes."""
 
     def __init__(self, cluster: Cluster) -> None:

@@ -12,7 +12,7 @@ from symphony_doctor.model.retention import led_state
 from symphony_doctor.model.words import first_few
 from symphony_doctor.safety.gate import Gate, Ground
 
-_OBSTACLES_TO_RETURN: Final = frozenset(
+_GROUNDS_AGAINST_RETURN: Final = frozenset(
     {Ground.CONFIGURATION, Ground.NEXT_START, Ground.EDIT, Ground.CERTIFICATE, Ground.VOLUME}
 )
 
@@ -26,7 +26,7 @@ def failed_nodes(before: Cluster, now: Cluster) -> dict[str, str]:
     for node in now.nodes:
         earlier = earlier_nodes.get(node.directory)
         if node.directory is None or earlier is None:
-            continue
+            continue  # the node cannot be matched with one that was up before
         # without a quorum, every node looks cut off
         is_cut_off = node.is_up and gate_now.has_quorum and not gate_now.serves((node.name,))
         if node.is_down:
@@ -61,5 +61,5 @@ def _has_lost_leader(stream: Stream, before: Cluster) -> bool:
 
 def could_restart(cluster: Cluster, node: Node) -> bool:
     """Tell whether a running node would come back soundly with the files that it has in this snapshot."""
-    objections = Gate(cluster, is_preview=True).objections((node.name,), Operation.RESTART)
-    return node.is_up and _OBSTACLES_TO_RETURN.isdisjoint(objection.ground for objection in objections)
+    refusals = Gate(cluster, is_preview=True).objections((node.name,), Operation.RESTART)
+    return node.is_up and _GROUNDS_AGAINST_RETURN.isdisjoint(refusal.ground for refusal in refusals)

@@ -26,23 +26,29 @@ def lack_of_room(
     version: str,
     reserved_bytes: int = 0,
 ) -> str:
-    """Return why copies of ``copy_bytes`` must not be made on a disk; empty if they may.
+    """Return why the doctor must not put a backup of ``copy_bytes`` on the disk of a store; empty if it may.
 
-    The server then starts with a store of ``store_bytes`` and with ``config``. An unknown ``version`` is empty.
-    ``reserved_bytes`` is the sum of ``max_bytes`` of its streams on disk: it does not load those beyond its limit.
+    The backup must fit with headroom. Also, a server without ``max_file`` derives its limit from the free space at
+    its
+    start. That limit must still hold its store of ``store_bytes``, and ``reserved_bytes``, the sum of ``max_bytes``
+    of
+    its file streams: it does not load those beyond its limit. ``version`` is that of the server, or empty if
+    unknown.
     """
     if not copy_bytes:
         return ""
-    needs = f"a copy needs {size_words(copy_bytes)}"
+    requirement = f"a copy needs {size_words(copy_bytes)}"
     if copy_bytes > free_bytes:
-        return f"{needs}, but only {size_words(free_bytes)} are free"
-    left_bytes = free_bytes - copy_bytes
+        return f"{requirement}, but only {size_words(free_bytes)} are free"
+    free_bytes_after_copy = free_bytes - copy_bytes
     if with_headroom(copy_bytes) > free_bytes:
-        return f"{needs}, and would leave only {size_words(left_bytes)} for the server. Enlarge the disk"
+        return (
+            f"{requirement}, and would leave only {size_words(free_bytes_after_copy)} for the server. Enlarge the disk"
+        )
     max_file = config.jetstream.max_file if config and config.jetstream else None
     if max_file is not None and max_file >= 0:
-        return ""
-    limit = default_file_limit(left_bytes, store_bytes, version)
+        return ""  # the limit does not depend on the free space
+    limit = default_file_limit(free_bytes_after_copy, store_bytes, version)
     if limit < with_headroom(store_bytes):
         usage = f"it stores {size_words(store_bytes)}"
     elif limit < reserved_bytes:
@@ -50,6 +56,6 @@ def lack_of_room(
     else:
         return ""
     return (
-        f"{needs}. That lowers the server's limit to {size_words(limit)}, and {usage}. "
+        f"{requirement}. That lowers the server's limit to {size_words(limit)}, and {usage}. "
         "Set jetstream.max_file, or enlarge the disk"
     )

@@ -45,6 +45,10 @@ def identity_in(node: Node, file: str) -> Identity | None:
 
 
 def _nats_identity(node: Node) -> Identity | None:
+    """Return the identity in a node's nats.config.
+
+    ``None`` if the file was not read, has no operator or an invalid one, or has an unusable system account.
+    """
     if not isinstance(node.nats_config, Seen) or has_unusable_system_account(node):
         return None
     config = node.nats_config.value
@@ -56,18 +60,24 @@ def _nats_identity(node: Node) -> Identity | None:
 
 
 def _symphony_identity(node: Node) -> Identity | None:
+    """Return the identity that the seeds and JWTs in a node's symphony.config have.
+
+    ``None`` if the file was not read, or has neither a valid JWT nor a seed of an operator.
+    """
     if not isinstance(node.symphony_config, Seen):
         return None
     config = node.symphony_config.value
     tokens = [located.value for located in config.tokens]
     operators = _valid_operators(tokens)
     seed_keys = {seed.public_key for seed in config.seeds if seed.kind in {"operator", "account"}}
-    signers = account_signers(operators).union(key for key in seed_keys if not is_account_key(key))
+    operator_seed_keys = {key for key in seed_keys if not is_account_key(key)}
+    signers = account_signers(operators).union(operator_seed_keys)
     if not signers:
         return None
-    system_account = next((token.system_account for token in operators if token.system_account), None)
-    keys = seed_keys.union(token.subject for token in tokens)
-    return Identity(signers, system_account, frozenset(filter(is_account_key, keys)))
+    system_accounts = [token.system_account for token in operators if token.system_account]
+    system_account = system_accounts[0] if system_accounts else None
+    all_keys = seed_keys.union(token.subject for token in tokens)
+    return Identity(signers, system_account, accounts=frozenset(filter(is_account_key, all_keys)))
 
 
 def _running_identity(node: Node) -> Identity | None:
@@ -87,7 +97,7 @@ def _stored_accounts(node: Node) -> tuple[str, ...]:
     return node.store.value.accounts if isinstance(node.store, Seen) else ()
 
 
-def _has_used(node: Node, system_account: str) -> bool:
+def _has_meta_group_of(node: Node, system_account: str) -> bool:
     """Tell whether a node has a meta group of a system account: in its store, or in its running server."""
     runs_with_it = isinstance(node.server, Seen) and node.server.value.system_account == system_account
     return runs_with_it or system_account in _stored_accounts(node)
@@ -99,7 +109,7 @@ def _rejects_login(node: Node) -> bool:
 
 
 class DataIdentity:
-    """The comparison for one snapshot. Each value is computed on first use."""
+    """Compares the identities of the nodes with that of the data, in one snapshot. Values are computed on first use."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -117,18 +127,19 @@ class DataIdentity:
     @cached_property
     def foreign_servers(self) -> tuple[str, ...]:
         """The names of the nodes whose servers have started with another identity than that of the data on them."""
-        return tuple(node.name for node in self._cluster.nodes if node.is_up and self._runs_with_foreign(node))
+        return tuple(node.name for node in self._cluster.nodes if node.is_up and self._runs_with_foreign_identity(node))
 
     @cached_property
     def system_account(self) -> str | None:
         """The system account under which the data was stored; ``None`` if the evidence does not decide it."""
         if self._replaced_system_account:
             return self._replaced_system_account
-        for name in self.intact_nodes:
-            return self._configured_system_accounts[name]
-        # every node has started with other files, so that each store has two meta groups
+        if self.intact_nodes:
+            return self._configured_system_accounts[self.intact_nodes[0]]
+        # no node has intact files. One that has started with other files has two meta groups in its store
         configured = set(self._configured_system_accounts.values())
-        former = set(chain.from_iterable(map(self._system_accounts_on, self._cluster.nodes))) - configured
+        stored = set(chain.from_iterable(map(self._system_accounts_on, self._cluster.nodes)))
+        former = stored - configured
         if not former and len(configured) == 1:
             return configured.pop()
         return former.pop() if len(former) == 1 else None
@@ -139,7 +150,7 @@ class DataIdentity:
         names = []
         for node in self._cluster.nodes:
             identities = (identity_in(node, NATS), identity_in(node, SYMPHONY))
-            has_own_identity = all(identity and self._fits(identity) for identity in identities)
+            has_own_identity = all(identity and self._is_identity_of_data(identity) for identity in identities)
             if has_own_identity and node.name not in self.foreign_files:
                 names.append(node.name)
         return tuple(names)
@@ -147,7 +158,7 @@ class DataIdentity:
     def refused_streams(self, node: Node) -> tuple[StreamKey, ...]:
         """Return the streams on a node whose accounts the operator in its nats.config does not trust."""
         identity = identity_in(node, NATS)
-        refused = self._refused_by(identity) if identity else frozenset()
+        refused = self._accounts_refused_by(identity) if identity else frozenset()
         return tuple(sorted(key for key in held_streams(node) if key.account in refused)) if refused else ()
 
     def locked_out(self, node: Node) -> tuple[StreamKey, ...]:
@@ -156,7 +167,7 @@ class DataIdentity:
         if not refused or not node.is_up:
             return ()
         if running := _running_identity(node):
-            return tuple(key for key in refused if key.account not in self._refused_by(running))
+            return tuple(key for key in refused if key.account not in self._accounts_refused_by(running))
         return refused if is_written_since_start(self._cluster, node, NATS) else ()
 
     def foreign_accounts(self, node: Node) -> tuple[str, ...]:
@@ -170,7 +181,7 @@ class DataIdentity:
             return ()
         other_system_accounts = self._system_accounts_on(node) - {identity.system_account}
         on_node = {account.key for account in items_of(node.account_claims)}
-        accounts = other_system_accounts | (on_node & self._refused_by(identity))
+        accounts = other_system_accounts | (on_node & self._accounts_refused_by(identity))
         return tuple(sorted(account for account in accounts if not self._has_user_streams((account,))))
 
     def accepts_all_data(self, node: Node) -> bool:
@@ -178,61 +189,80 @@ class DataIdentity:
         if identity_in(node, NATS) is None or not self._accounts_with_data:
             return False
         identities = filter(None, (identity_in(node, NATS), identity_in(node, SYMPHONY)))
-        return all(self._accounts_with_data.isdisjoint(self._refused_by(identity)) for identity in identities)
+        return all(self._accounts_with_data.isdisjoint(self._accounts_refused_by(identity)) for identity in identities)
 
     def _is_foreign_file(self, node: Node, file: str) -> bool:
+        """Tell whether a configuration file of a node has another identity than the data on that node.
+
+        It has if it replaces the system account under which the node has its meta group, or if it is from another
+        cluster. False if the identity in the file is unknown.
+        """
         identity = identity_in(node, file)
         if identity is None:
             return False
-        replaced = self._replaced_system_account
-        if replaced and identity.system_account not in {None, replaced} and _has_used(node, replaced):
+        former_account = self._replaced_system_account
+        names_other_account = identity.system_account not in {None, former_account}
+        if former_account and names_other_account and _has_meta_group_of(node, former_account):
             return True
-        return self._refuses_data_on(node, identity)
+        return self._is_of_other_cluster(node, identity)
 
-    def _runs_with_foreign(self, node: Node) -> bool:
-        """Tell whether a server has another identity than the data, by its report or else by its traces on the disk."""
-        running = _running_identity(node)
-        if running is not None and self._refuses_data_on(node, running):
+    def _runs_with_foreign_identity(self, node: Node) -> bool:
+        """Tell whether a running server has started with another identity than that of the data on its node.
+
+        The server's report decides if there is one. Otherwise its store must have a second meta group, and the time
+        at which nats.config was written shows whether the server has loaded the right or the wrong file.
+        """
+        running_identity = _running_identity(node)
+        if running_identity is not None and self._is_of_other_cluster(node, running_identity):
             return True
         # a server that has started with another system account has begun a second meta group
-        stored = self._system_accounts_on(node)
-        if len(stored) < 2 or self.system_account not in stored:  # noqa: PLR2004 - its own one, and a second one
+        stored_system_accounts = self._system_accounts_on(node)
+        has_second_meta_group = len(stored_system_accounts) > 1 and self.system_account in stored_system_accounts
+        if not has_second_meta_group:
             return False
-        if running is not None:
-            return running.system_account != self.system_account and self._has_own_streams(node)
-        is_written_later = is_written_since_start(self._cluster, node, NATS)
+        if running_identity is not None:
+            return running_identity.system_account != self.system_account and self._was_member(node)
+        is_written_after_start = is_written_since_start(self._cluster, node, NATS)  # None if unknown
         if NATS in self.foreign_files.get(node.name, ()):
-            return is_written_later is False
-        return bool(is_written_later) and _rejects_login(node) and self._has_own_streams(node)
+            return is_written_after_start is False  # the server has loaded the foreign file
+        # the file is right, but may have been restored only after the server's start
+        return bool(is_written_after_start) and _rejects_login(node) and self._was_member(node)
 
-    def _has_own_streams(self, node: Node) -> bool:
-        """Tell whether a node was a member: it has streams, and no user has written under another identity there."""
+    def _was_member(self, node: Node) -> bool:
+        """Tell whether a node has streams that its nats.config trusts, and no user streams of another identity."""
         identity = identity_in(node, NATS)
-        refused = self._refused_by(identity) if identity else frozenset()
-        on_node = {key.account for key in held_streams(node)}
-        return bool(on_node - refused) and not self._has_user_streams(on_node & refused)
+        refused_accounts = self._accounts_refused_by(identity) if identity else frozenset()
+        accounts_with_streams = {key.account for key in held_streams(node)}
+        return bool(accounts_with_streams - refused_accounts) and not self._has_user_streams(
+            accounts_with_streams & refused_accounts
+        )
 
-    def _refuses_data_on(self, node: Node, identity: Identity) -> bool:
+    def _is_of_other_cluster(self, node: Node, identity: Identity) -> bool:
         """Tell whether an identity is that of another cluster than the one whose data a node has.
 
-        That excludes an operator that has only lost a signing key. It also excludes an identity under which users have
-        streams, because a person may have chosen between two installations.
+        It must refuse streams on the node, and also a system account or the system buckets there. So an operator that
+        has only lost a signing key does not count. Nor does an identity under which users have streams, because a
+        person may have chosen between two installations.
         """
-        refused = self._refused_by(identity)
-        if not refused:
+        refused_accounts = self._accounts_refused_by(identity)
+        if not refused_accounts:
             return False
-        refused_here = [key for key in held_streams(node) if key.account in refused]
-        if not refused_here or self._fits(identity):
+        refused_streams = [key for key in held_streams(node) if key.account in refused_accounts]
+        if not refused_streams or self._is_identity_of_data(identity):
             return False
-        if refused.intersection(self._system_accounts_on(node)) - {identity.system_account}:
+        other_system_accounts = self._system_accounts_on(node) - {identity.system_account}
+        if not refused_accounts.isdisjoint(other_system_accounts):
             return True
         # without the meta group of another system account, only another Symphony account shows another cluster
         names_symphony_account = bool(identity.accounts - {identity.system_account})
-        return names_symphony_account and any(key.name in SYSTEM_BUCKETS for key in refused_here)
+        return names_symphony_account and any(key.name in SYSTEM_BUCKETS for key in refused_streams)
 
-    def _fits(self, identity: Identity) -> bool:
-        """Tell whether an identity has the data of users; if no identity has any, whether it has any streams."""
-        refused = self._accounts_with_data & self._refused_by(identity)
+    def _is_identity_of_data(self, identity: Identity) -> bool:
+        """Tell whether an identity trusts an account with user streams, or else one with any streams.
+
+        The latter counts only if the accounts that it refuses have no user streams either.
+        """
+        refused = self._accounts_with_data & self._accounts_refused_by(identity)
         accepted = self._accounts_with_data - refused
         if self._has_user_streams(accepted):
             return True
@@ -242,8 +272,8 @@ class DataIdentity:
         names = chain.from_iterable(self._streams_by_account.get(account, ()) for account in accounts)
         return any(name not in SYSTEM_BUCKETS for name in names)
 
-    def _refused_by(self, identity: Identity) -> frozenset[str]:
-        """Return the accounts whose JWTs no key of an identity has signed. One that it contains has its own JWT."""
+    def _accounts_refused_by(self, identity: Identity) -> frozenset[str]:
+        """Return the accounts whose JWTs no key of an identity has signed, except those that its file contains."""
         if identity.signers not in self._refused_by_signers:
             accounts = self._cluster.accounts
             refused = (account.key for account in accounts if account.token.issuer not in identity.signers)
@@ -252,25 +282,32 @@ class DataIdentity:
 
     @cached_property
     def _replaced_system_account(self) -> str | None:
-        """The system account of the data, if files name another one that fewer nodes have used; else ``None``."""
+        """The system account of the data, if a nats.config has replaced it by mistake; else ``None``.
+
+        A replacement counts as a mistake if more nodes have a meta group of the former account than of the new one.
+        """
         for node in self._cluster.nodes:
-            former = former_system_account(node)
+            former_account = former_system_account(node)
             identity = identity_in(node, NATS)
-            if former is None or identity is None or identity.system_account is None:
-                continue
+            if former_account is None or identity is None or identity.system_account is None:
+                continue  # no replacement is known on this node
             if not held_streams(node) or not will_be_clustered(node, self._cluster):
                 continue  # nothing depends on a meta group there
-            # the files were corrected if they have the data, and the former system account was of another operator
-            is_corrected = former in self._refused_by(identity) and self._fits(identity)
-            if not is_corrected and self._count_users(former) > self._count_users(identity.system_account):
-                return former
+            is_former_of_other_operator = former_account in self._accounts_refused_by(identity)
+            if is_former_of_other_operator and self._is_identity_of_data(identity):
+                continue  # the replacement has corrected the file
+            if self._count_nodes_that_used(former_account) > self._count_nodes_that_used(identity.system_account):
+                return former_account
         return None
 
-    def _count_users(self, system_account: str) -> int:
-        return sum(_has_used(node, system_account) for node in self._cluster.nodes)
+    def _count_nodes_that_used(self, system_account: str) -> int:
+        return sum(_has_meta_group_of(node, system_account) for node in self._cluster.nodes)
 
     def _system_accounts_on(self, node: Node) -> set[str]:
-        """Return the accounts that have a meta group on a node. Only these have a directory without JetStream."""
+        """Return the accounts that have a meta group in the store of a node.
+
+        They are recognized by a directory in the store, although they have neither JetStream nor streams.
+        """
         accounts = map(self._cluster.account, _stored_accounts(node))
         without_jetstream = {account.key for account in accounts if account and not account.token.grants_jetstream}
         if not without_jetstream:

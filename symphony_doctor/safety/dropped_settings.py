@@ -62,57 +62,72 @@ def dropped_settings(cluster: Cluster, node: Node) -> tuple[DroppedSetting, ...]
 
 
 def dropped_from_nats_config(cluster: Cluster, node: Node) -> tuple[DroppedSetting, ...]:
-    """Return those of the ``dropped_settings`` that were in nats.config."""
+    """Return the ports, TLS, JetStream and JWT directory that a running server uses, but its nats.config has lost.
+
+    A setting is omitted if the command line overrides it, or if the edit makes the node fit the others.
+    """
     if not node.is_up or not isinstance(node.nats_config, Seen) or not _may_be_edited(cluster, node):
         return ()
     config = node.nats_config.value
     edits = (*_dropped_listeners(node, config), *_dropped_features(node, config))
     effective_edits = [setting for setting in edits if not _is_overridden(node, setting.block)]
     dropped = [setting for setting in effective_edits if not _is_repair(cluster, node, setting.block)]
-    started = _start_settings(node)
-    if started is not None and started.resolver_directory and not _is_resolver_in(config, started.resolver_directory):
-        dropped.extend(_dropped_directory(node, config, started.resolver_directory))
+    start_settings = _logged_start_settings(node)
+    directory_in_use = start_settings.resolver_directory if start_settings is not None else ""
+    if directory_in_use and not _is_resolver_in(config, directory_in_use):
+        dropped.extend(_dropped_directory(node, config, directory_in_use))
     return tuple(dropped)
 
 
 def lost_at_last_start(node: Node) -> tuple[DroppedSetting, ...]:
-    """Return the WebSocket port and the directory of JWTs that a server has lost with its last start, by its log."""
-    started = _start_settings(node)
-    if started is None or not isinstance(node.nats_config, Seen):
+    """Return the WebSocket port and the directory of JWTs that a server has lost with its last start, by its log.
+
+    Each counts only while nats.config still has the mistake.
+    """
+    last_start = _logged_start_settings(node)
+    if last_start is None or not isinstance(node.nats_config, Seen):
         return ()
     config = node.nats_config.value
     lost = []
     former_ports = [log.websocket_port for log in items_of(node.log) if log.websocket_port]
-    if former_ports and started.websocket is None and config.websocket is None and not config.lacking("websocket"):
+    has_no_websocket = last_start.websocket is None and config.websocket is None and not config.lacking("websocket")
+    if former_ports and has_no_websocket:
         lost.append(DroppedSetting("websocket", "websocket.port", str(former_ports[-1]), "", config.path))
-    if started.former_resolver_directory and _is_resolver_in(config, started.resolver_directory):
-        lost.extend(_dropped_directory(node, config, started.former_resolver_directory))
+    if last_start.former_resolver_directory and _is_resolver_in(config, last_start.resolver_directory):
+        lost.extend(_dropped_directory(node, config, last_start.former_resolver_directory))
     return tuple(lost)
 
 
 def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[DroppedSetting]:
-    """Yield the whole file, the UI port and the seeds, if Symphony may have started with them and would lack them.
+    """Yield what a running Symphony would lack at its next start: its whole symphony.config, its UI port, or seeds.
 
-    Symphony reports none of its settings, so their former values are unknown.
+    Symphony reports none of its settings, so their former values are unknown. The port and the seeds count only if the
+    file was written since the start.
     """
     file = node.symphony_config
     if isinstance(file, Missing) or not file.value.settings:
         is_unusable = isinstance(file, Seen) or file.state in {State.ABSENT, State.UNREADABLE}
-        if is_unusable and (node.has_process or isinstance(node.pod, Seen)):
-            yield DroppedSetting(_SYMPHONY, _SYMPHONY, "", "", file.where, _SYMPHONY)
+        is_original_directory = node.has_process or isinstance(node.pod, Seen)
+        if is_unusable and is_original_directory:
+            yield DroppedSetting(_SYMPHONY, _SYMPHONY, in_use="", written="", where=file.where, file=_SYMPHONY)
         return
     if file.value.was_repaired or not is_written_since_start(cluster, node, _SYMPHONY):
         return
     ui_port = file.value.ui_port or DEFAULT_UI_PORT
+    # Symphony runs but refuses the written port, so it has started with another one
     is_port_closed = isinstance(node.ui, Missing) and node.ui.reason is Reason.REFUSED
     if is_port_closed and ui_port not in _open_ui_ports(cluster):
-        yield DroppedSetting("network", "network.uiport", "", str(ui_port), file.where, _SYMPHONY)
-    # a node that has started without a seed shows that it is not needed
-    unedited = [other for other in cluster.nodes if is_written_since_start(cluster, other, _SYMPHONY) is False]
-    needless = set(chain.from_iterable(_lacking_seeds(cluster, other) for other in unedited if other.is_up))
+        yield DroppedSetting("network", "network.uiport", "", written=str(ui_port), where=file.where, file=_SYMPHONY)
+    needless_seeds = _needless_seeds(cluster)
     for owner in _lacking_seeds(cluster, node):
-        if owner not in needless:
-            yield DroppedSetting("identity", f"seed of {owner}", "", "", file.where, _SYMPHONY)
+        if owner not in needless_seeds:
+            yield DroppedSetting("identity", f"seed of {owner}", "", written="", where=file.where, file=_SYMPHONY)
+
+
+def _needless_seeds(cluster: Cluster) -> set[str]:
+    """Return the owners of the seeds without which a running node has started, which shows that none needs them."""
+    unedited = [node for node in cluster.nodes if is_written_since_start(cluster, node, _SYMPHONY) is False]
+    return set(chain.from_iterable(_lacking_seeds(cluster, node) for node in unedited if node.is_up))
 
 
 def _open_ui_ports(cluster: Cluster) -> set[int]:
@@ -122,20 +137,26 @@ def _open_ui_ports(cluster: Cluster) -> set[int]:
 
 
 def _lacking_seeds(cluster: Cluster, node: Node) -> list[str]:
-    """Return which of the operator and the Symphony account have no valid seed in the symphony.config of a node."""
+    """Return the owners whose seeds a node's symphony.config lacks: "the operator" and "the Symphony account".
+
+    Any signing key of an operator is enough. The list is empty if the file was not read.
+    """
     if not isinstance(node.symphony_config, Seen):
         return []
-    seeds = {seed.public_key for seed in node.symphony_config.value.seeds}
-    lacking = []
+    keys_with_seed = {seed.public_key for seed in node.symphony_config.value.seeds}
+    owners = []
     # the operators of the next start; a running server can have others
-    written = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
-    operators = [located.value for located in written if isinstance(located.value, Token)]
-    if operators and all(seeds.isdisjoint((operator.subject, *operator.signing_keys)) for operator in operators):
-        lacking.append("the operator")
+    written_operators = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
+    operators = [located.value for located in written_operators if isinstance(located.value, Token)]
+    has_operator_seed = any(
+        not keys_with_seed.isdisjoint((operator.subject, *operator.signing_keys)) for operator in operators
+    )
+    if operators and not has_operator_seed:
+        owners.append("the operator")
     account = cluster.symphony_account
-    if account is not None and account not in seeds and not _is_of_other_operator(cluster, account, operators):
-        lacking.append("the Symphony account")
-    return lacking
+    if account is not None and account not in keys_with_seed and not _is_of_other_operator(cluster, account, operators):
+        owners.append("the Symphony account")
+    return owners
 
 
 def _is_of_other_operator(cluster: Cluster, key: str, operators: Sequence[Token]) -> bool:
@@ -151,26 +172,32 @@ def _may_be_edited(cluster: Cluster, node: Node) -> bool:
     return state is not FileState.LOADED
 
 
-def _start_settings(node: Node) -> StartSettings | None:
+def _logged_start_settings(node: Node) -> StartSettings | None:
     """Return what the server has logged at its last start, if it came as far as its client port."""
     starts = [log for log in items_of(node.log) if log.started_with and log.started_with.client and not log.stopped]
     return max(starts, key=lambda log: log.started_at or 0.0).started_with if starts else None
 
 
 def _running_listeners(node: Node) -> dict[str, Listen | None]:
-    """Return by block the address on which a server listens; ``None`` for a closed port. Unknown ones are omitted."""
-    listeners: dict[str, Listen | None] = {}
-    if started := _start_settings(node):
-        listeners = {_CLIENTS: started.client, "websocket": started.websocket, "cluster": started.route}
-    elif isinstance(node.server, Seen):
-        server = node.server.value
-        websocket = server.listener(Port.WEBSOCKET)
-        listeners["websocket"] = Listen(None, websocket.number, "VARZ") if websocket else None
-        listeners["cluster"] = Listen(None, server.cluster_port, "VARZ") if server.cluster_port else None
-        settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
-        # VARZ has the advertised address, if there is one
-        if all(setting.key != "client_advertise" for setting in settings):
-            listeners[_CLIENTS] = Listen(server.client_host, server.client_port, "VARZ")
+    """Return by block of nats.config the address on which a server listens: for clients, WebSocket and routes.
+
+    The addresses come from the log of its start, else from its VARZ report. ``None`` stands for a closed port, and an
+    unknown one is omitted.
+    """
+    if last_start := _logged_start_settings(node):
+        return {_CLIENTS: last_start.client, "websocket": last_start.websocket, "cluster": last_start.route}
+    if not isinstance(node.server, Seen):
+        return {}
+    server = node.server.value
+    websocket = server.listener(Port.WEBSOCKET)
+    listeners = {
+        "websocket": Listen(None, websocket.number, "VARZ") if websocket else None,
+        "cluster": Listen(None, server.cluster_port, "VARZ") if server.cluster_port else None,
+    }
+    # with client_advertise, VARZ has that address instead of the one on which the server listens
+    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    if all(setting.key != "client_advertise" for setting in settings):
+        listeners[_CLIENTS] = Listen(server.client_host, server.client_port, "VARZ")
     return listeners
 
 
@@ -191,31 +218,48 @@ def _address(listener: Listen) -> str:
 
 
 def _dropped_listeners(node: Node, config: NatsConfig) -> Iterator[DroppedSetting]:
-    keys = {setting.key for setting in config.settings}
+    """Yield a setting for each address on which a server listens, and which its nats.config omits or changes."""
     for block, running in _running_listeners(node).items():
-        port_key, host_key, listen_key = _listener_keys(block)
-        if running is None or config.lacking(port_key, host_key, listen_key) is not None:
-            continue
+        if running is None:
+            continue  # the port is closed already
+        if config.lacking(*_listener_keys(block)) is not None:
+            continue  # the doctor could not resolve the written address
         written = _written_listener(config, block)
         if written is None:
-            if not any(key.startswith(f"{block}.") for key in keys):
-                yield DroppedSetting(block, block, _address(running), "", config.path)
-            elif block == "cluster":
-                yield DroppedSetting(block, listen_key, _address(running), "", config.path)
-            else:
-                yield DroppedSetting(block, port_key, str(running.port), "", config.path)
-            continue
-        # a negative port is a random one
-        has_other_port = written.port > 0 and written.port != running.port
-        has_other_host = running.host is not None and (written.host or "") not in {*ALL_INTERFACES, running.host}
-        if listen_key in keys and (has_other_port or has_other_host):
-            in_use = _address(replace(running, host=running.host or written.host))
-            yield DroppedSetting(block, listen_key, in_use, _address(written), written.where)
-            continue
-        if has_other_port:
-            yield DroppedSetting(block, port_key, str(running.port), str(written.port), written.where)
-        if has_other_host:
-            yield DroppedSetting(block, host_key, running.host or "", written.host or "", written.where)
+            yield _omitted_listener(config, block, running)
+        else:
+            yield from _changed_listener(config, block, running, written)
+
+
+def _omitted_listener(config: NatsConfig, block: str, running: Listen) -> DroppedSetting:
+    """Return what a nats.config lacks to listen on the ``running`` address: the whole ``block``, or one key in it."""
+    port_key, _, listen_key = _listener_keys(block)
+    has_block = any(setting.key.startswith(f"{block}.") for setting in config.settings)
+    if not has_block:
+        return DroppedSetting(block, block, _address(running), "", config.path)
+    if block == "cluster":
+        return DroppedSetting(block, listen_key, _address(running), "", config.path)
+    return DroppedSetting(block, port_key, str(running.port), "", config.path)
+
+
+def _changed_listener(config: NatsConfig, block: str, running: Listen, written: Listen) -> Iterator[DroppedSetting]:
+    """Yield the keys of a ``block`` whose ``written`` address no longer covers the ``running`` one.
+
+    That is ``listen`` if the file uses this key. Otherwise ``port`` and ``host`` are compared separately.
+    """
+    port_key, host_key, listen_key = _listener_keys(block)
+    # a negative port is a random one
+    has_other_port = written.port > 0 and written.port != running.port
+    has_other_host = running.host is not None and (written.host or "") not in {*ALL_INTERFACES, running.host}
+    uses_listen_key = any(setting.key == listen_key for setting in config.settings)
+    if uses_listen_key and (has_other_port or has_other_host):
+        in_use = _address(replace(running, host=running.host or written.host))
+        yield DroppedSetting(block, listen_key, in_use, _address(written), written.where)
+        return
+    if has_other_port:
+        yield DroppedSetting(block, port_key, str(running.port), str(written.port), written.where)
+    if has_other_host:
+        yield DroppedSetting(block, host_key, running.host or "", written.host or "", written.where)
 
 
 def _running_features(node: Node) -> dict[str, bool]:
@@ -259,23 +303,25 @@ def _is_overridden(node: Node, block: str) -> bool:
 
 
 def _is_repair(cluster: Cluster, node: Node, block: str) -> bool:
-    """Tell whether more servers run with a block as it is written than as this server does.
+    """Tell whether the edit of a block in nats.config makes a running node fit the other nodes.
 
-    A new route port is a repair, too, if the routes of the other nodes have it in place of the present one.
+    It does if more servers run with the written value than with this server's present one. The value is the port of a
+    listener, or 0 for a listener or a feature that is off. A new route port is a repair, too, if the routes of the
+    other nodes have it in place of the present one.
     """
-    written = _written_listener(node.nats_config.get(), block) if block in _LISTENER_BLOCKS else None
-    written_port = written.port if written else 0
-    running_state = _state_of(node, block)
+    written_listener = _written_listener(node.nats_config.get(), block) if block in _LISTENER_BLOCKS else None
+    written_value = written_listener.port if written_listener else 0
+    running_value = _port_or_feature_flag(node, block)
     if block == "cluster":
         routes = chain.from_iterable(items_of(other.configured_routes) for other in cluster.nodes if other is not node)
-        expected_ports = {route.address.rpartition(":")[2] for route in routes}
-        if str(written_port) in expected_ports and str(running_state) not in expected_ports:
+        ports_in_routes = {route.address.rpartition(":")[2] for route in routes}
+        if str(written_value) in ports_in_routes and str(running_value) not in ports_in_routes:
             return True
-    states = [_state_of(other, block) for other in cluster.nodes if other.is_up]
-    return states.count(written_port) > states.count(running_state)
+    values_in_use = [_port_or_feature_flag(member, block) for member in cluster.nodes if member.is_up]
+    return values_in_use.count(written_value) > values_in_use.count(running_value)
 
 
-def _state_of(node: Node, block: str) -> int | None:
+def _port_or_feature_flag(node: Node, block: str) -> int | None:
     """Return the port of a block on a running server, or 1 for a feature; 0 without it, and ``None`` if unknown."""
     if block not in _LISTENER_BLOCKS:
         is_on = _running_features(node).get(block)

@@ -90,13 +90,15 @@ def nats_models(cluster: Cluster, node: Node) -> list[tuple[str, NatsConfig]]:
     nor is one that has lost a setting which its server uses.
     """
     peers = [peer for peer in cluster.nodes if peer is not node and isinstance(peer.nats_config, Seen)]
-    protections = [tls_protections(peer.nats_config.get()) for peer in peers]
+    protections_per_peer = [tls_protections(peer.nats_config.get()) for peer in peers]
     models = []
-    for peer, own in zip(peers, protections, strict=True):
-        has_weaker_tls = any(own < other for other in protections)
+    for peer, protections in zip(peers, protections_per_peer, strict=True):
+        config = peer.nats_config.get()
+        # for sets, < means a proper subset
+        has_weaker_tls = any(protections < other_protections for other_protections in protections_per_peer)
         has_lost_settings = bool(dropped_from_nats_config(cluster, peer))
-        if _is_intact(peer, peer.nats_config.get()) and not has_weaker_tls and not has_lost_settings:
-            models.append((peer.name, peer.nats_config.get()))
+        if _is_intact(peer, config) and not has_weaker_tls and not has_lost_settings:
+            models.append((peer.name, config))
     return sorted(models, key=_written_at)
 
 
@@ -149,8 +151,8 @@ def _nats_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
         return None
     oldest_peer_config = peer_configs[0]
     faulty_lines = set(_refused_lines(node, config, oldest_peer_config))
-    unusable = unusable_listeners(node, config, peer_configs, taken_ports(node, cluster.nodes))
-    faulty_lines.update(map(_line_of, unusable))
+    unusable_places = unusable_listeners(node, config, peer_configs, taken_ports(node, cluster.nodes))
+    faulty_lines.update(map(_line_of, unusable_places))
     if faulty_lines or lacking_keys(config, peer_configs) or _has_damaged_nats_identity(config, oldest_peer_config):
         return DamagedFile(NATS, peer_names, tuple(sorted(faulty_lines)))
     return None
@@ -182,7 +184,7 @@ def lacking_keys(config: NatsConfig, models: Sequence[NatsConfig]) -> list[KeyPa
         if not is_outermost or path[0] in OF_ONE_MACHINE:
             continue
         if key == "store_dir" and has_store:
-            continue
+            continue  # the file sets it in another place
         siblings = {other[-1] for other in present_paths if other[:-1] == block}
         if not is_set_otherwise(key, siblings):
             lacking.append(path)
@@ -222,7 +224,7 @@ def _paths_with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
 def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterator[int]:
     """Yield the line numbers of the first setting that prevents a start, if the peer's file ``model`` can correct it.
 
-    It cannot if it has the same value, or if the setting names a TLS file that exists.
+    The model cannot correct a setting that it has with the same value, nor the path of a TLS file that exists.
     """
     problem = first_problem(node, config)
     if problem is None:
@@ -266,24 +268,26 @@ def _differing_lines_of_block(config: NatsConfig, model: NatsConfig, line: int) 
 def unusable_listeners(
     node: Node, config: NatsConfig, models: Sequence[NatsConfig], taken: Collection[int] = ()
 ) -> list[str]:
-    """Return the ``file:line:column`` of each address that a server cannot listen on: a bad host, or a reserved port.
+    """Return the ``file:line:column`` of each address in a nats.config that the server cannot listen on.
 
-    A port below 1024 counts only if all ``models``, the intact files of the peers, have a higher one, and the server
-    has not started with it. The ``taken`` ports of its host count too.
+    Such an address has a malformed host, one of the ports that are ``taken`` on its machine, or a port below 1024.
+    The latter needs privileges, which the server may have. So it counts only if all ``models``, the intact files of the
+    peers, have a higher port, and the server has not started with this file.
     """
     places = []
     for block, listen in _listeners(config).items():
         place_by_key = {setting.path[-1]: setting.where for setting in config.settings if setting.path[:-1] == block}
+        place_of_host = place_by_key.get("listen") or place_by_key.get("host", "")
+        place_of_port = place_by_key.get("listen") or place_by_key.get("port", "")
         if listen.host and _is_malformed(listen.host):
-            places.append(place_by_key.get("listen") or place_by_key.get("host", ""))
+            places.append(place_of_host)
         if listen.port in taken:
-            places.append(place_by_key.get("listen") or place_by_key.get("port", ""))
-        if not _is_reserved(listen.port):
-            continue
-        peer_listeners = [_listeners(model).get(block) for model in models]
-        peers_use_free_ports = all(peer is not None and peer.port >= FIRST_FREE_PORT for peer in peer_listeners)
-        if models and peers_use_free_ports and not _has_started_with(node, config):
-            places.append(place_by_key.get("listen") or place_by_key.get("port", ""))
+            places.append(place_of_port)
+        if _is_reserved(listen.port):
+            peer_listeners = [_listeners(model).get(block) for model in models]
+            peers_use_free_ports = all(peer is not None and peer.port >= FIRST_FREE_PORT for peer in peer_listeners)
+            if models and peers_use_free_ports and not _has_started_with(node, config):
+                places.append(place_of_port)
     return [place for place in places if place]
 
 

@@ -30,7 +30,7 @@ from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.stopping import StoppedStream, Stopping, shared_stores, stopping
 
 _COMMON_START: Final = re.compile("^(The|Data|Unknown)\\b(?!-)")
-"""The start of an objection that does not begin with a name."""
+"""The first word of a refusal that does not begin with a name, and so can be put in lower case."""
 
 _SCALING_ADVICE: Final = "Scale them to more replicas first, or wait until their replicas are in sync"
 
@@ -48,12 +48,12 @@ _DANGER_TEXTS: Final = {
 }
 _DEFAULT_DANGER_TEXT: Final = "The next start of {node} would delete {streams}"
 
-_DAMAGE: Final = frozenset({Danger.STORE_GONE, Danger.FILES_GONE, Danger.OTHER_HISTORY})
+_DANGERS_OF_DAMAGED_DATA: Final = frozenset({Danger.STORE_GONE, Danger.FILES_GONE, Danger.OTHER_HISTORY})
 """The dangers that come from the data of a running node, and not from its configuration."""
 
 
 class Ground(Enum):
-    """The kind of an objection."""
+    """The kind of a reason why the gate refuses to stop or start nodes."""
 
     QUORUM = auto()
     MEMORY = auto()
@@ -84,7 +84,7 @@ _CHECKS: Final = {
     Ground.EDIT: ("CF001", "CF014", "CF019"),
     Ground.CERTIFICATE: ("RT007", "SV003", "SV016"),
 }
-"""The checks that report the reason for an objection as a finding on its node."""
+"""The checks that report the reason for a refusal as a finding on its node."""
 
 
 def causes_of(ground: Ground, node: str) -> Causes:
@@ -120,7 +120,7 @@ class Objection(Struct, frozen=True):
 
 
 class Consent(Struct, frozen=True):
-    """The costs of a stop that a person accepts.
+    """The risks and costs of a stop that a person accepts.
 
     ``pauses``: streams and consumers with one or two replicas are unavailable while their node is down. ``unknown``:
     the doctor cannot see all streams. ``losses`` are the nodes that may lose the data in their memory.
@@ -130,55 +130,56 @@ class Consent(Struct, frozen=True):
     unknown: bool = False
     losses: frozenset[str] = frozenset()
     planned: frozenset[Ground] = frozenset()
-    """the objections that a confirmed plan has named or deals with itself; nothing else covers the quorum or a disk"""
+    """the refusals that a confirmed plan has named or deals with itself; nothing else covers the quorum or a disk"""
     down: bool = False
     """nodes that are down may be stopped, because they do not start again with their present files"""
     excluded_dangers: frozenset[Danger] = frozenset()
     """the dangers of the next start that ``planned`` does not cover"""
     lost_items: frozenset[str] = frozenset()
-    """the data in memory whose loss a confirmed plan has named, as the items of an objection"""
+    """the data in memory whose loss a confirmed plan has named, as the items of a refusal"""
 
     @property
     def is_outage(self) -> bool:
-        """Tell whether every kind of objection is accepted, as for a planned outage."""
+        """Tell whether every kind of refusal is overridden, as for a planned outage."""
         return self.planned == frozenset(Ground) and not self.excluded_dangers
 
-    def covers(self, objection: Objection, effects: Stopping) -> bool:
-        """Tell whether this consent accepts an objection to a stop with these predicted ``effects``.
+    def covers(self, refusal: Objection, effects: Stopping) -> bool:
+        """Tell whether the accepted risks override a refusal of the gate to a stop with these predicted ``effects``.
 
-        Two rules override the rest: the plan has announced this kind of objection and does not exclude its danger, or
-        stopping nodes that are down is allowed and all of these are. Otherwise each kind needs a specific consent:
+        They do if the plan has announced this kind of refusal and does not exclude its danger. They also do if all
+        the nodes are down already, and stopping such nodes is allowed. Otherwise the kind of refusal decides:
 
-        - Lost data in memory: ``losses`` names every stopping node, or ``lost_items`` all of that data.
-        - Unknown effects: ``unknown``, and the meta group keeps its quorum.
-        - Unavailable streams or consumers: ``pauses``. With several replicas, the stop must be the only cause.
+        - Lost data in memory: ``losses`` must name every stopping node, or ``lost_items`` all of that data.
+        - Unknown effects: ``unknown`` must be set, and the meta group must keep its quorum.
+        - Unavailable streams or consumers: ``pauses`` must be set, and no other replica may be down or behind.
         """
-        if objection.ground in self.planned and objection.danger not in self.excluded_dangers:
+        is_announced = refusal.ground in self.planned and refusal.danger not in self.excluded_dangers
+        if is_announced:
             return True
         are_all_down = set(effects.down) == set(effects.nodes)
         if self.down and are_all_down:
             return True
-        if objection.ground is Ground.MEMORY:
-            is_named = bool(objection.items) and self.lost_items.issuperset(objection.items)
+        if refusal.ground is Ground.MEMORY:
+            is_named = bool(refusal.items) and self.lost_items.issuperset(refusal.items)
             return is_named or self.losses.issuperset(effects.nodes)
-        if objection.ground is Ground.UNKNOWN:
+        if refusal.ground is Ground.UNKNOWN:
             return self.unknown and effects.keeps_quorum
-        if objection.ground is Ground.REPLICAS:
+        if refusal.ground is Ground.REPLICAS:
             # a pause is accepted if a stream has no third replica, but not if one is down or behind
             are_other_replicas_in_sync = all(
                 stopped.left == stopped.stream.config.num_replicas - 1 for stopped in effects.unavailable
             )
             # effects.consumers are the consumers that lack a replica even before the stop
             return self.pauses and are_other_replicas_in_sync and not effects.consumers
-        return self.pauses and objection.ground is Ground.SINGLE_COPY
+        return self.pauses and refusal.ground is Ground.SINGLE_COPY
 
 
 OUTAGE: Final = Consent(planned=frozenset(Ground))
-"""The consent to a plan that interrupts the whole service, and that looks after the data itself."""
+"""The accepted risks of a plan that interrupts the whole service, and that protects the data itself."""
 
 
 class Gate:
-    """Decisions on one snapshot of a cluster. For ``is_preview``, see ``stopping``."""
+    """Decides whether nodes may stop or start, by one snapshot of a cluster."""
 
     def __init__(self, cluster: Cluster, *, is_preview: bool = False) -> None:
         """Prepare to decide whether nodes may stop, by one snapshot of a cluster.
@@ -191,27 +192,27 @@ class Gate:
         """a cache of the predicted effects, by the names of the nodes that stop together"""
 
     @property
-    def _not_voting(self) -> frozenset[str]:
+    def _non_voting_nodes(self) -> frozenset[str]:
+        """The names of the nodes that are up, but take no part in the meta group."""
         return absent_members(self.cluster) | separated_holders(self.cluster)
 
     @property
     def has_quorum(self) -> bool:
         """Return whether the meta group has a majority now."""
         quorum = quorum_of(self.cluster)
-        up_but_not_voting = self._not_voting
         nodes_up = {node.name for node in self.cluster.nodes if node.is_up}
-        return quorum.votes(nodes_up - up_but_not_voting) >= quorum.needed
+        return quorum.votes(nodes_up - self._non_voting_nodes) >= quorum.needed
 
     def serves(self, names: Iterable[str]) -> bool:
         """Tell whether other nodes may rely on one of these nodes.
 
         False only on a single server, or if each of them is down, is cut off, or keeps the other pods from starting.
         """
-        down_or_cut_off = {node.name for node in self.cluster.nodes if node.is_down} | self._not_voting
-        down_or_cut_off |= {node.name for node in self.cluster.nodes if _reports_no_route(node)}
+        out_of_service = {node.name for node in self.cluster.nodes if node.is_down} | self._non_voting_nodes
+        out_of_service |= {node.name for node in self.cluster.nodes if _reports_no_route(node)}
         if not self.has_quorum:
-            down_or_cut_off |= {node.name for node in self.cluster.nodes if blocks_stateful_set(node)}
-        return self.cluster.size > 1 and not down_or_cut_off.issuperset(names)
+            out_of_service |= {node.name for node in self.cluster.nodes if blocks_stateful_set(node)}
+        return self.cluster.size > 1 and not out_of_service.issuperset(names)
 
     def stopping(self, names: Iterable[str]) -> Stopping:
         """Return all consequences of stopping some nodes together."""
@@ -233,35 +234,39 @@ class Gate:
         if operation is Operation.STOP:
             # a stopped pod still exists, so its start neither waits for the StatefulSet nor gets its template
             effects = replace(effects, awaited_pods=(), failing_template=())
-        edits = tuple(self._objections_to_edits(nodes))
+        edit_refusals = tuple(self._refusals_of_edits(nodes))
         if self.serves(nodes):
-            return (*objections(effects), *edits)
-        # the other nodes work without these already, or there are no others, so only lasting harm counts
-        lasting_grounds = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
+            return (*objections(effects), *edit_refusals)
+        # the other nodes work without these already, or there are no others, so only harm that outlasts the stop counts
+        persistent_grounds = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
-        harms = [objection for objection in objections(effects) if objection.ground in lasting_grounds]
-        doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in risks if not isinstance(risk, Loss)]
-        return (*self._objections_to_last_peer(nodes), *harms, *doubts, *edits)
+        persistent_harms = [refusal for refusal in objections(effects) if refusal.ground in persistent_grounds]
+        possible_losses = [risk for risk in risks if not isinstance(risk, Loss)]
+        doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in possible_losses]
+        return (*self._refusals_of_last_peer(nodes), *persistent_harms, *doubts, *edit_refusals)
 
-    def _objections_to_edits(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
-        """Object to each edit that a restart would put into effect. ``ok-to-stop`` leaves these to its caller."""
+    def _refusals_of_edits(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+        """Yield a refusal for each of these nodes whose edited files would drop a setting at its next start.
+
+        ``ok-to-stop`` does not apply this rule: it leaves the decision about edits to its caller.
+        """
         for node in self.cluster.nodes:
             if node.name in nodes and (dropped := dropped_settings(self.cluster, node)):
                 keys = join_names(setting.key for setting in dropped)
                 text = f"The files of {node.name} were edited, and it could start without its present {keys}"
                 yield Objection(Ground.EDIT, text, advice=repair_advice())
 
-    def _objections_to_last_peer(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
-        """Object to the stop of the last peer: after a start, a clustered server waits for a route."""
+    def _refusals_of_last_peer(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
+        """Yield a refusal to stop the last peer of a cluster: after a start, a clustered server waits for a route."""
         for node in self.cluster.nodes:
             if node.name in nodes and is_last_peer(node):
                 text = f"{node.name} is the last node of its cluster, and would refuse writes after its next start"
                 yield Objection(Ground.QUORUM, text, advice="Add nodes with the `join` command first")
 
     def _objections_to_start(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
-        """Yield an objection for each certain or possible loss of data at the start of some nodes."""
+        """Yield a refusal for each certain or possible loss of data at the start of some nodes."""
         for node, other in shared_stores(self.cluster, nodes):
-            yield _shared_store(node, other)
+            yield _shared_store_refusal(node, other)
         for risk in Prediction(self.cluster).forecast(Operation.START, nodes).risks:
             if isinstance(risk, Loss):
                 yield Objection(Ground.NEXT_START, danger_words(risk), danger=risk.danger)
@@ -269,53 +274,61 @@ class Gate:
                 yield Objection(Ground.UNKNOWN, danger_words(risk))
 
     def veto(self, node: Node) -> Objection | None:
-        """Return the objection to a node's start that no consent covers, not even that to an outage.
+        """Return a refusal to start a node on the store of another node; ``None`` if it has its own store.
 
-        A node that the doctor starts runs where its files were read, so an equal path is the same store.
+        No accepted risk overrides this refusal, not even a planned outage. A node that the doctor starts runs where
+        its files were read, so an equal path is the same store.
         """
         for other in self.cluster.nodes:
             if other.name != node.name and (have_same_store_path(node, other) or store_sharers(node, (other,))):
-                return _shared_store(node.name, other.name)
+                return _shared_store_refusal(node.name, other.name)
         return None
 
-    def without_consent(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
-        """Return the objections that a consent does not cover."""
+    def without_consent(
+        self, names: Sequence[str], operation: Operation, accepted_risks: Consent
+    ) -> tuple[Objection, ...]:
+        """Return the refusals of an operation on some nodes that the accepted risks do not override."""
         return tuple(
-            objection
-            for objection in self.objections(names, operation)
-            if not consent.covers(objection, self.stopping(names))
+            refusal
+            for refusal in self.objections(names, operation)
+            if not accepted_risks.covers(refusal, self.stopping(names))
         )
 
     def consent_to_step(self, names: Sequence[str], *, is_gated: bool) -> Consent:
-        """Return the objections that a person accepts by confirming a step of `fix` that has these nodes down at once.
+        """Return the risks that a person accepts by confirming a step of `fix` that has these nodes down at once.
 
         If the step stops a majority, or the quorum is lost already, it is a planned outage and accepts everything.
 
-        Any other step accepts all but a lost quorum, lost data in memory, an unusable configuration and damaged data.
-        It accepts these too if this snapshot foresees them, so that only new ones block it. For the quorum, that also
-        needs ``is_gated``: the plan of the step has judged the effect of its stops on the quorum.
+        Any other step accepts all risks but four: a lost quorum, lost data in memory, an unusable configuration and
+        damaged data. Each of the four is accepted too if this snapshot foresees it, so that only a new one blocks the
+        step. A lost quorum counts as foreseen only with ``is_gated``: the plan has judged its stops for the quorum.
 
         Changed settings are accepted, because a step can edit them before its stop. The volumes of a pod are left to
         the plan, because they do not change while the pod runs.
         """
         if len(names) >= self.cluster.majority or not self.has_quorum:
             return OUTAGE
-        foreseen = {objection.ground for objection in self.objections(names)}
+        foreseen_grounds = {refusal.ground for refusal in self.objections(names)}
         if not is_gated:
-            foreseen.discard(Ground.QUORUM)
+            foreseen_grounds.discard(Ground.QUORUM)
         # these still block the step if they arise only after it was planned
-        not_accepted = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen
+        blocking_grounds = {Ground.QUORUM, Ground.MEMORY, Ground.CONFIGURATION} - foreseen_grounds
         foreseen_dangers = {loss.danger for loss in self.stopping(names).dangers}
-        return Consent(planned=frozenset(Ground) - not_accepted, down=True, excluded_dangers=_DAMAGE - foreseen_dangers)
+        blocking_dangers = _DANGERS_OF_DAMAGED_DATA - foreseen_dangers
+        return Consent(planned=frozenset(Ground) - blocking_grounds, down=True, excluded_dangers=blocking_dangers)
 
     def consent_to_start(self, name: str) -> Consent:
-        """Return the objections that a person accepts by confirming a step of `fix` that starts this node.
+        """Return the risks that a person accepts by confirming a step of `fix` that starts this node.
 
-        The step prepares the node's own data, and the streams at risk are kept. But an empty majority destroys the data
-        of other nodes, so it blocks the start unless this snapshot, from before the step, foresees it.
+        These are all risks to the node's own data: the step prepares it, and a restore point keeps the streams at
+        risk.
+        But a majority of empty nodes destroys the data of other nodes. So that danger blocks the start, unless this
+        snapshot, from before the step, foresees it.
         """
-        foreseen = {objection.danger for objection in self.objections((name,), Operation.START)}
-        return Consent(planned=frozenset(Ground), excluded_dangers=frozenset({Danger.EMPTY_MAJORITY} - foreseen))
+        foreseen_dangers = {refusal.danger for refusal in self.objections((name,), Operation.START)}
+        return Consent(
+            planned=frozenset(Ground), excluded_dangers=frozenset({Danger.EMPTY_MAJORITY} - foreseen_dangers)
+        )
 
 
 def _reports_no_route(node: Node) -> bool:
@@ -331,25 +344,25 @@ def objections(effects: Stopping) -> Iterator[Objection]:
     elif not effects.keeps_quorum:
         # is_blind: the quorum depends on nodes whose state is unknown
         yield Objection(Ground.UNKNOWN, "Unknown: whether enough other nodes are up to keep the quorum")
-    yield from _losses(effects)
-    yield from _obstacles_to_return(effects)
-    yield from _outages(effects)
+    yield from _refusals_of_data_loss(effects)
+    yield from _refusals_of_return(effects)
+    yield from _refusals_of_outages(effects)
     for node, reason in effects.unknown:
         prefix = f"Unknown for {node}" if node else "Unknown"
         yield Objection(Ground.UNKNOWN, f"{prefix}: {reason}")
 
 
-def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
-    """Yield the reasons why the nodes would not come back as sound members."""
+def _refusals_of_return(effects: Stopping) -> Iterator[Objection]:
+    """Yield a refusal for each reason why a node would not start again, or would not rejoin its cluster safely."""
     for node in effects.unstartable:
         text = f"{node} could not start again with its present configuration"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
-    for obstacle in effects.wrong_units:
-        text = f"The node would not come back, because {obstacle}"
+    for unit_fault in effects.wrong_units:
+        text = f"The node would not come back, because {unit_fault}"
         yield Objection(Ground.CONFIGURATION, text, advice="Correct the unit first")
-    yield from _obstacles_in_kubernetes(effects)
+    yield from _refusals_in_kubernetes(effects)
     for node, other in effects.shared_stores:
-        yield _shared_store(node, other)
+        yield _shared_store_refusal(node, other)
     for node in effects.denied:
         text = f"{node} may not start again, because another user owns a part of its data"
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
@@ -364,7 +377,7 @@ def _obstacles_to_return(effects: Stopping) -> Iterator[Objection]:
         yield Objection(Ground.LOADING, text, advice="Let the other nodes load the stream first")
 
 
-def _obstacles_in_kubernetes(effects: Stopping) -> Iterator[Objection]:
+def _refusals_in_kubernetes(effects: Stopping) -> Iterator[Objection]:
     """Yield the reasons why the new pods of the nodes would not be created, not run, or not find their peers."""
     for node, pod in effects.awaited_pods:
         text = f"{node} would not come back, because its StatefulSet creates no pod until {pod} is ready"
@@ -377,13 +390,13 @@ def _obstacles_in_kubernetes(effects: Stopping) -> Iterator[Objection]:
         yield Objection(Ground.CONFIGURATION, text, advice=repair_advice())
 
 
-def _shared_store(node: str, other: str) -> Objection:
+def _shared_store_refusal(node: str, other: str) -> Objection:
     text = f"{node} has the same store as {other}, and each would delete streams of the other at its start"
     return Objection(Ground.CONFIGURATION, text, advice="Correct store_dir or the working directory first")
 
 
-def _losses(effects: Stopping) -> Iterator[Objection]:
-    """Yield the objections about lost data: in memory, on a volume that is not persistent, or at the next start."""
+def _refusals_of_data_loss(effects: Stopping) -> Iterator[Objection]:
+    """Yield the refusals for lost data: in memory, on a volume that is not persistent, or at the next start."""
     if effects.lost:
         yield Objection(
             Ground.MEMORY,
@@ -400,15 +413,17 @@ def _losses(effects: Stopping) -> Iterator[Objection]:
         yield Objection(Ground.NEXT_START, text, advice=repair_advice(), danger=loss.danger)
 
 
-def _outages(effects: Stopping) -> Iterator[Objection]:
-    """Yield the objections about streams and consumers that are unavailable while the nodes are down.
+def _refusals_of_outages(effects: Stopping) -> Iterator[Objection]:
+    """Yield the refusals for streams and consumers that are unavailable while the nodes are down.
 
-    ``stopped_consumers`` have too few replicas to lose one. ``consumers`` lack a replica even before the stop.
+    ``effects.stopped_consumers`` have too few replicas to lose one. ``effects.consumers`` lack a replica even before
+    the stop.
     """
     if effects.unavailable:
         is_replicated = any(stopped.stream.config.num_replicas > 1 for stopped in effects.unavailable)
+        ground = Ground.REPLICAS if is_replicated else Ground.SINGLE_COPY
         yield Objection(
-            Ground.REPLICAS if is_replicated else Ground.SINGLE_COPY,
+            ground,
             f"{plural(len(effects.unavailable), 'stream')} would be unavailable",
             items=tuple(map(_describe_stream, effects.unavailable)),
             advice=_SCALING_ADVICE,

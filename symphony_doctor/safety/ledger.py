@@ -169,7 +169,10 @@ def _tiers(account_info: Mapping[str, Any]) -> Mapping[str, Mapping[str, Any]]:
 
 
 def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the storage limits that an account has reached, by the response to $JS.API.INFO."""
+    """Describe each storage limit that an account has reached, by its response to $JS.API.INFO.
+
+    An account has a limit for files and one for memory, either in total or for each tier, such as ``R3``.
+    """
     reached = []
     for tier_name, tier in _tiers(account_info).items():
         # the limit of a tier, such as R3, is for one replica (jetstream.go, wouldExceedLimits)
@@ -179,8 +182,8 @@ def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
         for kind in ("storage", "memory"):
             used = tier.get(kind, 0)
             limit = limits.get(f"max_{kind}", -1) * replicas
-            # a negative limit means unlimited
-            if 0 <= limit <= used and used > 0:
+            is_limited = limit >= 0
+            if is_limited and used >= limit and used > 0:
                 reached.append(f"the {kind} limit of the account{in_tier}")
     return tuple(reached)
 
@@ -225,13 +228,13 @@ def _without_defaults(value: Any) -> Any:  # noqa: ANN401 - any JSON
         return [_without_defaults(element) for element in value]
     if not isinstance(value, Mapping):
         return value
-    kept = {}
+    stripped_object = {}
     for key, member in value.items():
         if key.startswith("_nats."):
             continue
-        if stripped := _without_defaults(member):
-            kept[key] = stripped
-    return kept
+        if stripped_member := _without_defaults(member):
+            stripped_object[key] = stripped_member
+    return stripped_object
 
 
 def compare(
@@ -255,6 +258,7 @@ def compare(
         earlier_copy = earlier.leader(name)
         leader_copy = later.leader(name)
         if earlier_copy is None or leader_copy is None or earlier_copy.leader != leader_copy.leader:
+            # without the same leader in both readings, nothing can be compared
             differences.append(Difference(Kind.UNKNOWN, name, f"stream {name} has no leader"))
             continue
         is_recreated_by_client = allows_deletion and _is_recreated(recorded, leader_copy)
@@ -353,30 +357,31 @@ def _compare_followers(
     """Compare each replica of a stream with the leader, and yield a difference for the side that lacks messages.
 
     ``recorded`` is the stream before the change, and ``current`` the leader's latest report. ``earlier`` and ``later``
-    are two readings of the copies after the change, by server. The leader is a member too, so it is also compared with
-    its own earlier reading.
+    are two readings of the replicas after the change, by server. The leader is a member too, so it is also compared
+    with its own earlier reading.
     """
     name = current.name
     for server in current.members:
         if server not in earlier or server not in later:
             yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
             continue
-        pair = (server, current.leader)
-        # each server removes expired messages by its own timer, so the copies of a busy stream may never begin alike
-        since = max(later[member].expired_below for member in pair)
-        later_copies = {member: later[member].on(member, since) for member in pair}
-        earlier_copies = {member: earlier[member].on(member, since) for member in pair}
-        # by default, a Comparison assumes that messages can be removed in any way. That is needed here, because a
+        compared_servers = (server, current.leader)
+        # each server removes expired messages by its own timer, so only the messages that have not expired are compared
+        first_unexpired = max(later[member].expired_below for member in compared_servers)
+        later_replicas = {member: later[member].on(member, since=first_unexpired) for member in compared_servers}
+        earlier_replicas = {member: earlier[member].on(member, since=first_unexpired) for member in compared_servers}
+        # by default, a comparison assumes that messages can be removed in any way. That is needed here, because a
         # scaling can change the retention between two readings
-        comparison = Comparison(later_copies, earlier_copies)
-        follower = later_copies[server]
-        leader = later_copies[current.leader]
+        comparison = Comparison(later_replicas, earlier_replicas)
+        follower = later_replicas[server]
+        leader = later_replicas[current.leader]
         text = (
             f"stream {name} has {_describe_contents(follower)} on {server}, "
             f"but {_describe_contents(leader)} on its leader {current.leader}"
         )
+        is_leader = server == current.leader
         if _follower_lacks_messages(comparison, follower, leader):
-            yield Difference(Kind.MESSAGES, name, text, server=server, leader_lacks=server == current.leader)
+            yield Difference(Kind.MESSAGES, name, text, server=server, leader_lacks=is_leader)
         if _leader_lacks_messages(comparison, follower, leader, recorded):
             yield Difference(Kind.MESSAGES, name, text, server=current.leader, leader_lacks=True)
 
@@ -418,9 +423,9 @@ def _consumer_copies(reading: Reading, stream: str) -> dict[str, dict[str, Consu
     for server, stream_copy in reading.copies[stream].items():
         for consumer in stream_copy.consumers:
             # if only leaders were queried, the report comes from the consumer's leader, which may not be the stream's
-            holder = server if reading.has_followers else consumer.leader
+            reporting_server = server if reading.has_followers else consumer.leader
             copies_by_server = copies.setdefault(consumer.name, {})
-            copies_by_server[holder] = consumer
+            copies_by_server[reporting_server] = consumer
     return copies
 
 
@@ -438,25 +443,26 @@ def _compare_consumers(
     stream_replicas = max(copy.config["num_replicas"] for copy in later.copies[stream.name].values())
     for recorded in stream.consumers:
         copy_by_server = later_by_consumer.get(recorded.name, {})
-        title = _describe_consumer(stream, recorded)
+        consumer_label = _describe_consumer(stream, recorded)
         if not copy_by_server:
             may_be_deleted = allows_deletion or recorded.config.get("inactive_threshold")
             if not may_be_deleted:
-                yield Difference(Kind.MISSING, stream.name, f"{title} is missing", consumer=recorded.name)
+                yield Difference(Kind.MISSING, stream.name, f"{consumer_label} is missing", consumer=recorded.name)
             continue
         leader_copy = _consumer_leader(copy_by_server)
         if leader_copy is None:
-            yield Difference(Kind.UNKNOWN, stream.name, f"{title} has no leader", consumer=recorded.name)
+            yield Difference(Kind.UNKNOWN, stream.name, f"{consumer_label} has no leader", consumer=recorded.name)
             continue
         if allows_deletion and _is_recreated(recorded, leader_copy):
             continue
         if changed := _changed_consumer_settings(stream, recorded, leader_copy, stream_replicas):
-            text = f"the configuration of {title} differs in {', '.join(changed)}"
+            text = f"the configuration of {consumer_label} differs in {', '.join(changed)}"
             yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=recorded.name)
         leader = leader_copy.leader
-        earlier_leader_copy = earlier_by_consumer.get(recorded.name, {}).get(leader, recorded)
-        servers = leader_copy.members if later.has_followers else (leader,)
-        for server in servers:
+        earlier_copy_by_server = earlier_by_consumer.get(recorded.name, {})
+        earlier_leader_copy = earlier_copy_by_server.get(leader, recorded)
+        queried_servers = leader_copy.members if later.has_followers else (leader,)
+        for server in queried_servers:
             yield from _compare_position(
                 stream, recorded, earlier_leader_copy, copy_by_server.get(server), server, is_leader=server == leader
             )
@@ -478,14 +484,15 @@ def _changed_consumer_settings(
 ) -> list[str]:
     """Return the keys of a consumer's settings that have changed, except a replica count that its stream dictates.
 
-    ``stream`` and ``recorded`` are from before the change, ``current`` and ``stream_replicas`` from after it.
-    ``unpinned`` and ``without_mark`` remove the temporary settings that an interrupted scaling had left.
+    ``stream`` and ``recorded`` are from before the change, ``current`` and ``stream_replicas`` from after it. The
+    temporary settings that an interrupted scaling had left on the consumer or its stream do not count.
     """
     expected = unpinned(recorded.config)
     if replicas := expected.get("num_replicas", 0):
         # a consumer cannot have more replicas than its stream. With interest or work queue retention, it must have
         # exactly as many
-        is_dictated = replicas > stream_replicas or without_mark(stream.config).get("retention") != "limits"
+        retention = without_mark(stream.config).get("retention")
+        is_dictated = replicas > stream_replicas or retention != "limits"
         if is_dictated:
             expected = {**expected, "num_replicas": current.config.get("num_replicas")}
     # at an update by a client, an older server can add the durable name as the name
@@ -506,9 +513,9 @@ def _compare_position(
     It must have reached the position that was ``recorded`` before the change. It must also have delivered as much as
     the leader had at the first of two readings after the change. With ``is_leader``, the server leads the consumer.
     """
-    title = _describe_consumer(stream, recorded)
+    consumer_label = _describe_consumer(stream, recorded)
     if copy is None:
-        text = f"{server} does not report {title}"
+        text = f"{server} does not report {consumer_label}"
         yield Difference(Kind.UNKNOWN, stream.name, text, server=server, consumer=recorded.name)
         return
     if _is_behind(copy, recorded):
@@ -517,7 +524,7 @@ def _compare_position(
         expected = earlier_leader_copy
     else:
         return
-    text = f"{title} was at {_describe_progress(expected)}, but is at {_describe_progress(copy)} on {server}"
+    text = f"{consumer_label} was at {_describe_progress(expected)}, but is at {_describe_progress(copy)} on {server}"
     yield Difference(Kind.POSITION, stream.name, text, server=server, consumer=recorded.name, leader_lacks=is_leader)
 
 

@@ -23,10 +23,10 @@ def stored_peers(cluster: Cluster) -> frozenset[str]:
 
 
 def voters(cluster: Cluster) -> list[Node]:
-    """Return the running peers of the meta group, without those that have lost their stores.
+    """Return the running peers of the meta group that can be relied on for a quorum.
 
-    Such a node must not count toward a quorum: with one new node, it would outvote the last one that has the data.
-    Beside one last intact node, those that have lost only their Raft state do not count either: nothing can refill it.
+    A node that has lost its store is omitted: with one new node, it would outvote the last one that has the data.
+    If only one node is intact, those that have lost just their Raft state are omitted too: nothing can refill it.
     """
     peers = stored_peers(cluster)
     running = (node for node in cluster.nodes if node.is_up and peer_id(node.peer_name) in peers)
@@ -72,9 +72,10 @@ def peers_to_start_first(cluster: Cluster, node: Node) -> list[str]:
 
 
 def separated_holders(cluster: Cluster) -> frozenset[str]:
-    """Return the running nodes beside a stopped, empty one, if none of them has a route.
+    """Return the names of the running nodes if none of them has a route, while a stopped node has lost its store.
 
-    They serve nothing, and must find each other before the empty node gives its vote to one of them.
+    They serve nothing, and must find each other before the empty node gives its Raft vote to one of them. Otherwise,
+    and if only one node runs, the result is empty.
     """
     running = [node for node in cluster.nodes if node.is_up]
     if len(running) <= 1 or not any(node.is_down and has_lost_store(node) for node in cluster.nodes):
@@ -127,7 +128,7 @@ def is_host_unreachable(cluster: Cluster, node: Node) -> bool:
     was_disk_reached = not isinstance(config, Missing) or config.state in {State.ABSENT, State.DENIED}
     if not node.is_down or was_disk_reached:
         return False
-    unreachable_per_route = _dead_ends(cluster, node)
+    unreachable_per_route = _unreachable_per_route(cluster, node)
     return bool(unreachable_per_route) and all(unreachable_per_route)
 
 
@@ -136,7 +137,7 @@ def has_moved(cluster: Cluster, node: Node) -> bool:
 
     That holds if only some of its routes are unreachable. If all are, its directory must be unreachable too.
     """
-    unreachable_per_route = _dead_ends(cluster, node)
+    unreachable_per_route = _unreachable_per_route(cluster, node)
     if not node.is_up or not any(unreachable_per_route):
         return False
     if not all(unreachable_per_route):
@@ -145,12 +146,12 @@ def has_moved(cluster: Cluster, node: Node) -> bool:
     return node.directory is not None and isinstance(config, Missing) and config.state is State.UNREACHABLE
 
 
-def _dead_ends(cluster: Cluster, node: Node) -> list[bool]:
+def _unreachable_per_route(cluster: Cluster, node: Node) -> list[bool]:
     """Return one value for each configured route to a node: true if the route leads to an unreachable host."""
-    dead_ends = []
+    unreachable_flags = []
     for other in cluster.nodes:
         for route in items_of(other.configured_routes):
             if route.targets == (node.name,):
                 is_unreachable = isinstance(route.probe, Missing) and route.probe.reason in _HOST_UNREACHABLE
-                dead_ends.append(is_unreachable)
-    return dead_ends
+                unreachable_flags.append(is_unreachable)
+    return unreachable_flags

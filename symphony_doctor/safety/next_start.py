@@ -32,7 +32,7 @@ STORE_DIR: Final = "jetstream.store_dir"
 _DEFAULT_STORE: Final = "/nats/jetstream"
 """The end of the store's path without store_dir; the temporary directory of the system precedes it."""
 
-_UNCHANGEABLE: Final = frozenset({SERVER_NAME, CLUSTER_NAME})
+_UNCHANGEABLE_KEYS: Final = frozenset({SERVER_NAME, CLUSTER_NAME})
 
 
 def first_problem(node: Node, config: NatsConfig) -> ConfigProblem | None:
@@ -136,7 +136,8 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
         return
     configs = [other.nats_config.value for other in cluster.nodes if isinstance(other.nats_config, Seen)]
     is_edited = option_for(node, STORE_DIR) is None and is_written_since_start(cluster, node, "nats.config")
-    if is_edited or any(other.jetstream and other.jetstream.store_dir for other in configs):
+    is_set_on_other_node = any(other.jetstream and other.jetstream.store_dir for other in configs)
+    if is_edited or is_set_on_other_node:
         yield SeparatingSetting(
             STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=jetstream_block.where
         )
@@ -172,7 +173,8 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
         return ()
     config = node.nats_config.value
     if not isinstance(node.server, Seen):
-        return tuple(_separating(config, running=_names_to_keep(cluster, node), other_files=[]))
+        # without the server's report, only the names in its greeting can be compared
+        return tuple(_separating_differences(config, running=_names_to_keep(cluster, node), other_files=[]))
     server = node.server.value
     if file_state(node) not in {FileState.CHANGED, FileState.NEWER}:
         return ()
@@ -182,7 +184,7 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
         for other in cluster.nodes
         if other is not node and isinstance(other.nats_config, Seen)
     ]
-    return tuple(_separating(config, running_values, other_files))
+    return tuple(_separating_differences(config, running_values, other_files))
 
 
 def _names_to_keep(cluster: Cluster, node: Node) -> dict[str, str]:
@@ -204,14 +206,14 @@ def _settings_to_keep(cluster: Cluster, node: Node, server: Server) -> dict[str,
 
     These are its server name, unless that is unusable, and the cluster settings on which all servers agree.
     """
-    running = _membership(node)
+    running = _membership_settings(node)
     if _needs_new_name(cluster, node, server):
         del running[SERVER_NAME]
     for other in cluster.nodes:
         if other is node or not isinstance(other.server, Seen):
             continue
         # if the servers already differ, the change in the file may be the repair
-        other_values = _membership(other)
+        other_values = _membership_settings(other)
         running = {key: value for key, value in running.items() if key == SERVER_NAME or other_values.get(key) == value}
     return running
 
@@ -224,7 +226,7 @@ def _needs_new_name(cluster: Cluster, node: Node, server: Server | Greeting) -> 
     return any(isinstance(name, Seen) and name.value == server.server_name for name in other_names)
 
 
-def _separating(
+def _separating_differences(
     config: NatsConfig, running: dict[str, str], other_files: list[dict[str, Located[str]]]
 ) -> Iterator[SeparatingSetting]:
     """Yield the settings of a nats.config that differ from their ``running`` values, and so separate the node.
@@ -241,11 +243,11 @@ def _separating(
             continue
         is_kept_elsewhere = any(key in file and file[key].value == running_value for file in other_files)
         is_changed_everywhere = bool(other_files) and not is_kept_elsewhere
-        if key in _UNCHANGEABLE or not is_changed_everywhere:
+        if key in _UNCHANGEABLE_KEYS or not is_changed_everywhere:
             yield SeparatingSetting(key, running=running_value, written=written.value, where=written.where)
 
 
-def _membership(node: Node) -> dict[str, str]:
+def _membership_settings(node: Node) -> dict[str, str]:
     """Return the value in use of each setting that ties a running server to its cluster."""
     return {key: setting.value for key, setting in effective_settings(node).items() if key in MEMBERSHIP}
 

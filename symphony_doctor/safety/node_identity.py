@@ -38,11 +38,12 @@ def operators_of(node: Node) -> frozenset[str]:
 
 
 def _signed_system_accounts(node: Node) -> frozenset[str]:
-    """Return the system accounts that these JWTs name. A server does not start with another one."""
+    """Return the system accounts that a node's operator JWTs name. A server does not start with another one."""
     return frozenset(token.system_account for token in _operator_tokens(node) if token.system_account)
 
 
 def _operator_tokens(node: Node) -> list[Token]:
+    """Return the operator JWTs with valid signatures in the nats.config and the symphony.config of a node."""
     tokens: list[object] = []
     if isinstance(node.nats_config, Seen):
         tokens.extend(operator.value for operator in node.nats_config.value.operators)
@@ -59,13 +60,15 @@ def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
     streams, but no directory for the system account of any other node.
     """
     for keys_of in (operators_of, _signed_system_accounts):
-        known_keys = {keys for member in cluster.nodes if (keys := keys_of(member))}
-        if len(known_keys) > 1:
+        key_sets = {keys_of(member) for member in cluster.nodes}
+        key_sets.discard(frozenset())  # the files of such a node have no identity
+        if len(key_sets) > 1:
             return True
-    if not stream_directories(node) or not isinstance(node.store, Seen):
+    stored_streams = stream_directories(node)
+    if not stored_streams or not isinstance(node.store, Seen):
         return False
     # a member that has created all its streams again while it ran alone still belongs to the cluster
-    if stream_directories(node) <= made_alone(cluster, node).keys():
+    if stored_streams <= made_alone(cluster, node).keys():
         return False
     others = [other for other in cluster.nodes if other is not node]
     system_accounts = {other.system_account.value for other in others if isinstance(other.system_account, Seen)}
@@ -92,7 +95,7 @@ def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
         key = StreamKey(directory.account, directory.name)
         assignment = assignments.get(key)
         if assignment is None or directory.config is None:
-            continue
+            continue  # the stream on the disk cannot be compared with an assignment
         should_be_replica = len(assignment.peers) > 1 and peer_id(server_name) in assignment.peers
         if should_be_replica and directory.config.num_replicas == 1:
             raft_groups[key] = assignment.raft_group
@@ -177,7 +180,7 @@ def _possible_names(cluster: Cluster, node: Node) -> Iterator[str]:
     """Yield the names that a node may have in the meta group, the most likely first."""
     yield from _used_names(node)
     yield node.name
-    for address in _addresses(cluster, node.name, reader=node):
+    for address in _route_addresses(cluster, node.name, reader=node):
         host, _, _ = address.rpartition(":")
         short_host, _, _ = host.partition(".")
         yield host
@@ -186,12 +189,12 @@ def _possible_names(cluster: Cluster, node: Node) -> Iterator[str]:
 
 def route_plan(cluster: Cluster, node: Node) -> RoutePlan | None:
     """Return the addresses for the cluster block of a node; ``None`` unless its own and another one are known."""
-    own_addresses = _addresses(cluster, node.name, reader=node)
+    own_addresses = _route_addresses(cluster, node.name, reader=node)
     other_addresses = []
     for other in cluster.nodes:
         if other is node:
             continue
-        if addresses := _addresses(cluster, other.name, reader=node):
+        if addresses := _route_addresses(cluster, other.name, reader=node):
             other_addresses.append(addresses[0])
     if not own_addresses or not other_addresses:
         return None
@@ -200,11 +203,11 @@ def route_plan(cluster: Cluster, node: Node) -> RoutePlan | None:
 
 def route_host(cluster: Cluster, node: Node) -> str:
     """Return the host under which most routes reach a node; empty if it is unknown."""
-    addresses = _addresses(cluster, node.name, reader=node)
+    addresses = _route_addresses(cluster, node.name, reader=node)
     return addresses[0].rpartition(":")[0].strip("[]") if addresses else ""
 
 
-def _addresses(cluster: Cluster, name: str, reader: Node) -> list[str]:
+def _route_addresses(cluster: Cluster, name: str, reader: Node) -> list[str]:
     """Return the ``host:port`` addresses under which routes reach the node ``name``, the best first.
 
     ``reader`` is the node whose nats.config will get the address. Those that it uses already come first, then the most

@@ -149,21 +149,20 @@ def store_change(node: Node) -> tuple[str, str] | None:
         return None
     if not isinstance(node.jetstream, Seen):
         is_running = node.is_up or node.has_process
-        # a running server is assumed to use the configured store, unless that is absent: its start would have created
-        # it
+        # a running server is assumed to use the configured store, unless that is absent: a start creates the store
         is_store_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
         if is_running and not is_store_absent:
             return None
         return _store_change_from_disk(node)
-    used = node.jetstream.value.store_dir
+    used_path = node.jetstream.value.store_dir
     jetstream_block = node.nats_config.value.jetstream
-    if not used or jetstream_block is None or jetstream_block.store_dir is None:
+    if not used_path or jetstream_block is None or jetstream_block.store_dir is None:
         return None
     # the server appends its own folder (jetstream.go, EnableJetStream)
-    configured = f"{jetstream_block.store_dir.value.rstrip('/')}/jetstream"
-    if _is_same_path(used, configured):
+    configured_path = f"{jetstream_block.store_dir.value.rstrip('/')}/jetstream"
+    if _is_same_path(used_path, configured_path):
         return _moved_store(node)
-    return used, configured
+    return used_path, configured_path
 
 
 def _is_same_path(used: str, configured: str) -> bool:
@@ -172,10 +171,10 @@ def _is_same_path(used: str, configured: str) -> bool:
     A relative path must be a suffix of the other one, because the server's working directory is unknown.
     """
     if not configured.startswith("/"):
-        return f"/{_normalize(used)}".endswith(f"/{_normalize(configured)}")
+        return f"/{_normalize_path(used)}".endswith(f"/{_normalize_path(configured)}")
     if not used.startswith("/"):
-        return f"/{_normalize(configured)}".endswith(f"/{_normalize(used)}")
-    return _normalize(used) == _normalize(configured)
+        return f"/{_normalize_path(configured)}".endswith(f"/{_normalize_path(used)}")
+    return _normalize_path(used) == _normalize_path(configured)
 
 
 def _moved_store(node: Node) -> tuple[str, str] | None:
@@ -188,12 +187,12 @@ def _moved_store(node: Node) -> tuple[str, str] | None:
         return None
     served = _served_file_streams(node)
     for unused in node.store.value.unused:
-        if _is_current(unused, served):
+        if _has_current_streams(unused, served):
             return (unused.path, node.store.value.path) if unused.path else None
     return None
 
 
-def _is_current(store: UnusedStore, served: dict[StreamKey, StreamState]) -> bool:
+def _has_current_streams(store: UnusedStore, served: dict[StreamKey, StreamState]) -> bool:
     """Tell whether a directory has the streams of a running server, and is not an older copy of its store.
 
     ``served`` are the file streams that the server reports, and there must be some. The directory may be a few seconds
@@ -227,11 +226,13 @@ def has_vanished_store(node: Node) -> bool:
     store = node.store
     if not is_store_empty(node) or not node.is_up:
         return False
-    if not store.where.endswith("/jetstream") or store_change(node) is not None:
-        return False
+    if not store.where.endswith("/jetstream"):
+        return False  # the path of the store is unknown
+    if store_change(node) is not None:
+        return False  # the data is in another directory
     path_in_use = store_in_use(node)
-    if not path_in_use or not have_same_ending(_normalize(path_in_use), _normalize(store.where)):
-        return False
+    if not path_in_use or not have_same_ending(_normalize_path(path_in_use), _normalize_path(store.where)):
+        return False  # the server may use another directory than the empty one
     is_original_directory = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
     if isinstance(node.jetstream, Seen):
         served_count = len(_served_file_streams(node))
@@ -272,7 +273,7 @@ def _is_stopped_without_store(node: Node) -> bool:
 
 
 def is_store_fixed(node: Node) -> bool:
-    """Tell whether the jetstream directory of a node is itself a link or a mount point, which must stay in place."""
+    """Tell whether the jetstream directory of a node is a symbolic link or a mount point, which must stay in place."""
     return isinstance(node.store, Seen) and (node.store.value.is_link or _is_mount_point(node.store.value))
 
 
@@ -291,15 +292,16 @@ def _is_mount_point(store: Store) -> bool:
 
 
 def aside_base(node: Node, store: str) -> str:
-    """Return the path beside which data is kept when it leaves ``store``, the jetstream directory of a node.
+    """Return the path beside which a backup is made of data that leaves ``store``, a node's jetstream directory.
 
-    That place is on the disk of the store, even if store_dir is a link or a mount point. Only a store that is itself a
-    mount point has none, because a server takes each directory in it for an account. Its data is kept in store_dir.
+    That place is on the disk of the store, even if store_dir is a link or a mount point. Only a store that is itself
+    a
+    mount point has none, because a server takes each directory in it for an account. Its backup is in store_dir.
     """
     if isinstance(node.store, Missing) or not node.store.value.is_link:
         return store
-    linked = node.store.value
-    return store if _is_mount_point(linked) else linked.real_path
+    linked_store = node.store.value
+    return store if _is_mount_point(linked_store) else linked_store.real_path
 
 
 def awaits_copy(node: Node) -> bool:
@@ -341,18 +343,18 @@ def is_missing_from_peers(node: Node) -> bool:
 
 
 def is_renamed(node: Node) -> bool:
-    """Tell whether a running server gets another name at its next start."""
+    """Tell whether a running server gets another name at its next start; false if either name is unknown."""
     server = node.server if isinstance(node.server, Seen) else node.greeting
     if not isinstance(server, Seen) or not isinstance(node.nats_config, Seen):
         return False
-    configured = node.nats_config.value.server_name
-    running = server.value.server_name
-    if configured is None and node.nats_config.value.lacking("server_name") is not None:
+    configured_name = node.nats_config.value.server_name
+    running_name = server.value.server_name
+    if configured_name is None and node.nats_config.value.lacking("server_name") is not None:
         return False  # the configured name is unknown
-    if configured is None:
+    if configured_name is None:
         # a server without a name uses its id, which changes at each start
-        return running == server.value.server_id
-    return bool(running) and configured.value != running
+        return running_name == server.value.server_id
+    return bool(running_name) and configured_name.value != running_name
 
 
 def former_system_account(node: Node) -> str | None:
@@ -377,7 +379,7 @@ def changes_system_account(node: Node) -> bool:
     return configured != running and configured not in node.store.value.accounts
 
 
-def _normalize(path: str) -> str:
+def _normalize_path(path: str) -> str:
     """Return a path with ``.`` and ``..`` resolved, and without leading, trailing or repeated slashes."""
     parts: list[str] = []
     for part in path.split("/"):

@@ -58,13 +58,13 @@ class OnlyCopy(Struct, frozen=True, order=True):
     @property
     def words(self) -> str:
         """Describe the lost data, as the object of a sentence."""
-        words = {
+        description = {
             Content.STREAM: f"the messages of stream {self.name}",
             Content.MEMORY_STREAM: f"the messages of memory stream {self.name}",
             Content.MIRROR: f"the messages of mirror {self.name} that its origin no longer has",
             Content.CONSUMER: f"the position of consumer {self.name}",
         }[self.content]
-        return f"{words} (unless a running replica keeps them)" if self.may_survive else words
+        return f"{description} (unless a running replica keeps them)" if self.may_survive else description
 
 
 class PlacedConsumer(Struct, frozen=True, order=True):
@@ -113,17 +113,19 @@ class Holdings:
         """
         unique_names = tuple(dict.fromkeys(names))
         if operation in {Operation.REMOVE, Operation.REPLACE}:
-            return _in_order(self._lost_with_disks(operation, unique_names))
+            return _certain_losses_first(self._lost_with_disks(operation, unique_names))
         if operation is Operation.START:
             return ()
-        named = [node for node in self._cluster.nodes if node.name in unique_names]
+        targets = [node for node in self._cluster.nodes if node.name in unique_names]
         risks: list[OnlyCopy | PossibleLoss] = []
         # the memory of a node that is down is gone already, unless its server only hangs
-        if running := [node for node in named if not node.is_down and not _has_empty_memory(node)]:
-            risks.extend(self._lost_with_memory(running))
-        if hung := [node for node in named if hangs(node)]:
+        with_data_in_memory = [node for node in targets if not node.is_down and not _has_empty_memory(node)]
+        if with_data_in_memory:
+            risks.extend(self._lost_with_memory(with_data_in_memory))
+        hung = [node for node in targets if hangs(node)]
+        if hung:
             risks.extend(self._lost_with_hung_servers(hung))
-        return _in_order(risks)
+        return _certain_losses_first(risks)
 
     def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
         """Return the data in memory that is lost when nodes are stopped, started and restarted in this order.
@@ -131,30 +133,38 @@ class Holdings:
         Each step is an operation and the name of its node.
         """
         risks: list[OnlyCopy | PossibleLoss] = []
-        for names in _down_together(steps):
+        for names in _sets_down_together(steps):
             if names not in self._losses_by_stopped_nodes:
                 self._losses_by_stopped_nodes[names] = self.lost_with(Operation.STOP, sorted(names))
             risks.extend(self._losses_by_stopped_nodes[names])
-        return _in_order(risks)
+        return _certain_losses_first(risks)
 
     def outvoted_streams(self) -> Iterator[OnlyCopy]:
         """Yield the streams in memory without a leader, of which one replica is empty and another does not report.
 
-        The removal of a peer gives such a stream a second empty replica, and these two can elect each other.
+        The removal of a peer gives such a stream a second empty replica. These two can elect each other, and so outvote
+        the minority that has the messages.
         """
-        copies: dict[StreamKey, dict[str, StreamState]] = {}
+        for key, state_by_server in self._reported_memory_streams().items():
+            states = state_by_server.values()
+            replicas = max(state.config.num_replicas for state in states)
+            has_leader = any(state.leader == server for server, state in state_by_server.items())
+            has_unreported_replica = len(states) < replicas
+            replicas_with_messages = sum(state.messages > 0 for state in states)
+            is_on_minority = 0 < replicas_with_messages <= replicas // 2
+            has_empty_replica = not all(state.last_sequence for state in states)
+            if has_unreported_replica and is_on_minority and has_empty_replica and not has_leader:
+                yield OnlyCopy(Content.MEMORY_STREAM, key.account, key.name)
+
+    def _reported_memory_streams(self) -> dict[StreamKey, dict[str, StreamState]]:
+        """Return the state of each stream in memory by the server that reports it, except views of system buckets."""
+        states: dict[StreamKey, dict[str, StreamState]] = {}
         for node in self._cluster.nodes:
             for state in reported_streams(node):
                 if not state.config.is_file and not is_system_view(state.config.mirror or "", state.config.storage):
-                    copies.setdefault(StreamKey(state.account, state.config.name), {})[node.peer_name] = state
-        for key, by_server in copies.items():
-            states = by_server.values()
-            has_leader = any(state.leader == server for server, state in by_server.items())
-            replicas = max(state.config.num_replicas for state in states)
-            is_on_minority = 0 < sum(state.messages > 0 for state in states) <= replicas // 2
-            has_empty_replica = not all(state.last_sequence for state in states)
-            if len(states) < replicas and is_on_minority and has_empty_replica and not has_leader:
-                yield OnlyCopy(Content.MEMORY_STREAM, key.account, key.name)
+                    state_by_server = states.setdefault(StreamKey(state.account, state.config.name), {})
+                    state_by_server[node.peer_name] = state
+        return states
 
     def _lost_with_memory(self, nodes: list[Node]) -> Iterator[OnlyCopy | PossibleLoss]:
         """Yield the streams and consumer positions in memory that are lost, or may be, if these nodes stop together.
@@ -163,10 +173,10 @@ class Holdings:
         possible loss of a stream is attributed to the first node.
         """
         stopping_peers = frozenset(peer_id(node.peer_name) for node in nodes)
-        for stream, holding_peers in self._memory_streams:
-            if holding_peers.isdisjoint(stopping_peers):
+        for stream, replica_peers in self._memory_streams:
+            if replica_peers.isdisjoint(stopping_peers):
                 continue
-            staying = holding_peers - stopping_peers
+            staying = replica_peers - stopping_peers
             staying_in_sync = staying - self._peers_behind(stream, staying, nodes)
             if not staying_in_sync:
                 yield from self._lost_messages(stream, stopping_peers, nodes[0].name)
@@ -176,7 +186,7 @@ class Holdings:
             if is_affected and consumer.peers.issubset(stopping_peers | self._peers_down):
                 yield _lost_position(consumer)
         for node in nodes:
-            yield from self._unknown_data(node.name)
+            yield from self._possible_loss_of_unknown_data(node.name)
 
     def _lost_with_hung_servers(self, nodes: list[Node]) -> Iterator[OnlyCopy]:
         """Yield the data in the memory of servers that hang, unless a majority of its replicas runs elsewhere.
@@ -185,25 +195,33 @@ class Holdings:
         """
         hung_peers = frozenset(self._peer_ids[node.name] for node in nodes)
         for assignment in self._memory_assignments():
-            running = set(assignment.peers) - self._peers_down
-            if not hung_peers.isdisjoint(assignment.peers) and len(running) <= assignment.replicas // 2:
+            running_peers = set(assignment.peers) - self._peers_down
+            is_on_hung_server = not hung_peers.isdisjoint(assignment.peers)
+            has_running_majority = len(running_peers) > assignment.replicas // 2
+            if is_on_hung_server and not has_running_majority:
                 for copy in _lost_assignment(assignment):
-                    yield replace(copy, may_survive=bool(running))
+                    yield replace(copy, may_survive=bool(running_peers))
         for consumer in self.consumers:
-            if consumer.is_in_memory and consumer.peers & hung_peers and consumer.peers <= self._peers_down:
+            is_in_hung_memory = consumer.is_in_memory and not consumer.peers.isdisjoint(hung_peers)
+            if is_in_hung_memory and consumer.peers.issubset(self._peers_down):
                 yield _lost_position(consumer)
 
     def _memory_assignments(self) -> Iterator[Assignment]:
-        """Yield the streams in memory with their peers, from the meta log or else from the running servers."""
+        """Yield the streams in memory with the peers that may have them.
+
+        They come from the meta log. For a stream that is not in the log and has too few running replicas, an
+        assignment
+        is made up from the running servers and all nodes that are down.
+        """
         for assignment in self._logged_assignments.values():
             if assignment.storage != "file":
                 yield assignment
-        for stream, holders in self._memory_streams:
+        for stream, replica_peers in self._memory_streams:
             config = stream.config
             is_logged = StreamKey(stream.account, stream.name) in self._logged_assignments
-            if not is_logged and len(holders) < config.num_replicas:
+            if not is_logged and len(replica_peers) < config.num_replicas:
                 # any node that is down can have one of the other replicas
-                peers = tuple(holders | self._peers_down)
+                peers = tuple(replica_peers | self._peers_down)
                 is_mirror = config.mirror is not None
                 yield Assignment(
                     stream.account, stream.name, config.num_replicas, config.storage, peers, is_mirror=is_mirror
@@ -239,7 +257,7 @@ class Holdings:
         """Yield the streams and consumer positions that are lost, or may be, if these nodes are removed or replaced."""
         lost_peers = frozenset(map(self._prediction.peer, names))
         for risk in self._prediction.forecast(operation, names).risks:
-            # take only the certain losses: _unknown_data below finds the possible ones, for consumers too
+            # take only the certain losses: the last loop finds the possible ones, for consumers too
             if isinstance(risk, Loss):
                 for key in risk.streams:
                     yield OnlyCopy(Content.STREAM, key.account, key.name)
@@ -251,21 +269,23 @@ class Holdings:
             if consumer.peers <= lost_peers:
                 yield _lost_position(consumer)
         for name in names:
-            if possible_losses := tuple(self._unknown_data(name)):
+            if possible_losses := tuple(self._possible_loss_of_unknown_data(name)):
                 yield from possible_losses
                 # the node's data is not fully known, but its stream directories can still prove some losses
-                yield from self._only_directories(name, names)
+                yield from self._streams_only_in_directories(name, names)
 
     def _streams_mostly_on(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
         """Yield the streams that keep only a minority of their replicas, while the meta group keeps its quorum.
 
         A minority can lack acknowledged messages, and the new, empty replicas can outvote it.
         """
-        if len(self._reporting_peers - lost_peers) <= len(lost_peers):
+        keeps_meta_quorum = len(self._reporting_peers - lost_peers) > len(lost_peers)
+        if not keeps_meta_quorum:
             return
         for assignment in self._logged_assignments.values():
             lost_count = len(lost_peers.intersection(assignment.peers))
-            if lost_count < len(assignment.peers) < 2 * lost_count:
+            remaining_count = len(assignment.peers) - lost_count
+            if 0 < remaining_count < lost_count:
                 yield from (replace(copy, may_survive=True) for copy in _lost_assignment(assignment))
 
     def _streams_only_on(self, lost_peers: frozenset[str], names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
@@ -279,7 +299,7 @@ class Holdings:
             if not is_reported and assignment.peers and lost_peers.issuperset(assignment.peers):
                 yield from _lost_assignment(assignment)
         for stream in self._cluster.streams:
-            if stream.state is not None and self._holders(stream) <= lost_peers:
+            if stream.state is not None and self._replica_peers(stream) <= lost_peers:
                 yield from self._lost_messages(stream, lost_peers, names[0])
 
     def _lost_messages(
@@ -312,10 +332,11 @@ class Holdings:
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
             return False
         return any(
-            not origin.config.is_file and self._holders(origin) <= lost_peers for origin in self.origins.of(mirror)
+            not origin.config.is_file and self._replica_peers(origin) <= lost_peers
+            for origin in self.origins.of(mirror)
         )
 
-    def _only_directories(self, name: str, lost_nodes: tuple[str, ...]) -> Iterator[OnlyCopy]:
+    def _streams_only_in_directories(self, name: str, lost_nodes: tuple[str, ...]) -> Iterator[OnlyCopy]:
         """Yield the streams on the disk of the node ``name`` that no node outside ``lost_nodes`` has.
 
         Nothing is yielded if the streams of a remaining node are unknown. This compares only directories, so it works
@@ -325,7 +346,10 @@ class Holdings:
         if node is None:
             return
         remaining = [other for other in self._cluster.nodes if other.name not in lost_nodes]
-        if not all(isinstance(other.jetstream, Seen) or _are_all_directories_listed(other) for other in remaining):
+        are_streams_known = all(
+            isinstance(other.jetstream, Seen) or _are_all_directories_listed(other) for other in remaining
+        )
+        if not are_streams_known:
             return
         held_elsewhere: set[StreamKey] = set()
         for other in remaining:
@@ -333,7 +357,7 @@ class Holdings:
         for key in held_streams(node) - held_elsewhere:
             yield OnlyCopy(Content.STREAM, key.account, key.name)
 
-    def _unknown_data(self, name: str) -> Iterator[PossibleLoss]:
+    def _possible_loss_of_unknown_data(self, name: str) -> Iterator[PossibleLoss]:
         """Yield a possible loss if the streams and consumers of the named node are not all known.
 
         If its server reports, that report must be complete. Otherwise an up-to-date meta log must have been read.
@@ -369,7 +393,10 @@ class Holdings:
                     )
 
     def _reported_consumers(self) -> Iterator[PlacedConsumer]:
-        """Yield the durable consumers with one or two replicas that the servers report."""
+        """Yield the durable consumers with one or two replicas that the servers report, each with its peers.
+
+        Such a consumer loses its quorum when one of its peers stops. A consumer of an unknown stream is skipped.
+        """
         for node in self._cluster.nodes:
             for consumer in reported_consumers(node):
                 if not consumer.is_durable:
@@ -390,9 +417,11 @@ class Holdings:
     @cached_property
     def _memory_streams(self) -> tuple[tuple[Stream, frozenset[str]], ...]:
         """The streams in memory, each with the peers that have a copy of it."""
-        return tuple((stream, self._holders(stream)) for stream in self._cluster.streams if not stream.config.is_file)
+        return tuple(
+            (stream, self._replica_peers(stream)) for stream in self._cluster.streams if not stream.config.is_file
+        )
 
-    def _holders(self, stream: Stream) -> frozenset[str]:
+    def _replica_peers(self, stream: Stream) -> frozenset[str]:
         """Return the ids of the peers with a copy of a stream. A copy in memory counts only while its server runs.
 
         These are the nodes that list the stream or are assigned to it, and the reported followers that are not offline.
@@ -433,7 +462,7 @@ def unknown_origin(mirror: Stream, node: str) -> PossibleLoss:
     return PossibleLoss(node, Missing.of(Reason.UNKNOWN, detail=question))
 
 
-def _down_together(steps: Iterable[tuple[Operation, str]]) -> list[frozenset[str]]:
+def _sets_down_together(steps: Iterable[tuple[Operation, str]]) -> list[frozenset[str]]:
     """Return the sets of nodes that are down at the same time, at each stop or restart of some steps; each set once.
 
     Each step is an operation and the name of its node. A stopped node stays down until it is started, restarted or
@@ -451,7 +480,7 @@ def _down_together(steps: Iterable[tuple[Operation, str]]) -> list[frozenset[str
     return list(dict.fromkeys(node_sets))
 
 
-def _in_order(risks: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | PossibleLoss, ...]:
+def _certain_losses_first(risks: Iterable[OnlyCopy | PossibleLoss]) -> tuple[OnlyCopy | PossibleLoss, ...]:
     """Return each risk once: first the certain losses, sorted, and then the possible ones."""
     unique_risks = dict.fromkeys(risks)
     certain = sorted(risk for risk in unique_risks if isinstance(risk, OnlyCopy))

@@ -60,14 +60,14 @@ class PlainScaling:
         if mark_in(stream.config) is not None:
             return "an earlier scaling stays unfinished"
         if step.replicas <= step.had:
-            return self._hazard_of_fewer(stream, step)
+            return self._hazard_of_scaling_down(stream, step)
         if stream.state is None or not step.is_room_proven:
             return "nothing checks that the replicas fit"
-        if obstacle := self.obstacle(step):
-            return obstacle
+        if refusal := self.obstacle(step):
+            return refusal
         if hazard := _hazard_of_kind(stream):
             return hazard
-        return self._hazard_of_more(stream, stream.state, step)
+        return self._hazard_of_scaling_up(stream, stream.state, step)
 
     @cached_property
     def _versions(self) -> list[str]:
@@ -86,7 +86,7 @@ class PlainScaling:
         consumers = reported_consumers(*self._cluster.nodes)
         return by_key(((consumer.account, consumer.stream), consumer) for consumer in consumers)
 
-    def _hazard_of_more(self, stream: Stream, state: StreamState, step: ScaleStream) -> str:
+    def _hazard_of_scaling_up(self, stream: Stream, state: StreamState, step: ScaleStream) -> str:
         """Return what can go wrong if one plain request adds replicas to a stream; empty if nothing can.
 
         ``step.had`` is the replica count before. Each precaution that the doctor would take on one of the server
@@ -95,7 +95,8 @@ class PlainScaling:
         """
         for replica in state.replicas:
             # if the step begins at one replica, a follower that is behind now will have been dropped by then
-            if replica.offline or (not replica.current and step.had > 1):
+            stays_behind = not replica.current and step.had > 1
+            if replica.offline or stays_behind:
                 return "a replica that is not current can leave the stream without a quorum"
         for version in self._versions:
             on_version = f"on NATS {version}" if version else "on old versions of NATS"
@@ -112,7 +113,7 @@ class PlainScaling:
                 return f"a new replica can keep acknowledged messages {on_version}"
         return ""
 
-    def _hazard_of_fewer(self, stream: Stream, step: ScaleStream) -> str:
+    def _hazard_of_scaling_down(self, stream: Stream, step: ScaleStream) -> str:
         """Return what can go wrong if one plain request lowers or keeps the replica count; empty if nothing can.
 
         ``step.had`` is the replica count before. Consumers are at risk in two cases: a server before 2.15 can move them

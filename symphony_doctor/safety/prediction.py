@@ -135,8 +135,9 @@ class Prediction(WholeCopies):
     def _forecast(self, operation: Operation, names: tuple[str, ...]) -> Forecast:
         """Compute the losses of an operation on some nodes, without the cache. A stop destroys nothing on disk.
 
-        Each start or restart has the dangers of its node. A start without a meta leader has one more: nodes with empty
-        stores can form a majority, and then all streams of the nodes with data (``holders``) are lost.
+        Each start or restart has the dangers of its node. A start without a meta leader has one more: nodes with
+        empty
+        stores can form a majority, and then all streams of the nodes with data (``self.holders``) are lost.
         """
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             return self._removal_forecast(names)
@@ -225,7 +226,7 @@ class Prediction(WholeCopies):
         """
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             removed_peers = {self.peer(name) for name in names}
-            return tuple(sorted(key for key, holders in self.copies.items() if holders & removed_peers))
+            return tuple(sorted(key for key, peers in self.copies.items() if peers & removed_peers))
         if any(has_vanished_store(node) for node in self._cluster.nodes):
             # with a vanished store, the complete copies of a busy stream vary between samples; the assignments do not
             return self.unavailable_without(names)
@@ -243,7 +244,7 @@ class Prediction(WholeCopies):
         """
         node = self._cluster.node(name)
         if node is not None:
-            yield from self._unfit_files(node)
+            yield from self._losses_from_files(node)
         if name in self.unassigned:
             yield Loss(name, Danger.UNASSIGNED, self.unassigned[name])
         if name in self.store_changes:
@@ -263,7 +264,7 @@ class Prediction(WholeCopies):
         if name in self.separated:
             yield Loss(name, Danger.SEPARATION, ())
 
-    def _unfit_files(self, node: Node) -> Iterator[Loss]:
+    def _losses_from_files(self, node: Node) -> Iterator[Loss]:
         """Yield a loss if a node would start with half a store, or would refuse the owners of its streams."""
         if awaits_copy(node):
             yield Loss(node.name, Danger.UNFINISHED_COPY, ())
@@ -273,16 +274,15 @@ class Prediction(WholeCopies):
             yield Loss(node.name, Danger.LOCKOUT, streams)
 
     def _contested_streams(self, name: str) -> tuple[StreamKey, ...]:
-        """Return the streams with differing copies that a node leads, or of which it has the only copy to keep.
+        """Return the streams with diverged replicas that a node leads, or of which it has the only replica to keep.
 
-        Each vote concerns a stream whose copies have diverged, and ``kept`` are the copies that should replace the
-        others.
+        After the node's restart, a replica with other messages may lead such a stream.
         """
         streams = []
-        for vote in self._votes:
-            nodes_to_keep = [copy.node for copy in vote.kept]
-            if name == vote.leader or nodes_to_keep == [name]:
-                streams.append(StreamKey(vote.stream.account, vote.stream.name))
+        for choice in self._replica_choices:
+            nodes_to_keep = [replica.node for replica in choice.kept]
+            if name == choice.leader or nodes_to_keep == [name]:
+                streams.append(StreamKey(choice.stream.account, choice.stream.name))
         return tuple(streams)
 
     @cached_property
@@ -357,41 +357,41 @@ class Prediction(WholeCopies):
 
     @cached_property
     def renamed(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """By node name, the streams that are lost because its server starts under another name and deletes its copies.
+        """By node name, the streams that are lost because its server starts under another name and deletes them.
 
-        For a running server, these have no complete copy elsewhere, not even on a node that keeps the same server name.
-        For a stopped one, they are the streams on its disk that are assigned only to peers without a node.
+        For a running server, these have no complete replica elsewhere, not even on a node that keeps the same server
+        name. For a stopped one, they are the streams on its disk that are assigned only to peers without a node.
         """
         renamed_nodes = {node.name for node in self._cluster.nodes if is_renamed(node)}
-        last_copies = self.last_copies(renamed_nodes) if renamed_nodes else ()
+        only_on_renamed_nodes = self.last_copies(renamed_nodes) if renamed_nodes else ()
         lost_by_node = {}
         for name in sorted(renamed_nodes):
-            held_elsewhere = self._held_by_namesake(name)
-            held_here = [key for key in last_copies if self.peer(name) in self.copies[key]]
-            if lost := tuple(key for key in held_here if key not in held_elsewhere):
-                lost_by_node[name] = lost
+            stored_elsewhere = self._streams_under_same_name(name)
+            stored_here = [key for key in only_on_renamed_nodes if self.peer(name) in self.copies[key]]
+            lost_streams = tuple(key for key in stored_here if key not in stored_elsewhere)
+            if lost_streams:
+                lost_by_node[name] = lost_streams
 
         # a peer can only be shown to have no node if the server names of all nodes are known
         if not all(isinstance(node.server_name, Seen) for node in self._cluster.nodes):
             return lost_by_node
         # a stopped server reports no name, so only its streams reveal that it had another one
-        for node in self._cluster.nodes:
-            if node.is_up or node.name in renamed_nodes:
-                continue
-            if lost := self._held_for_stale_peers(node):
-                lost_by_node[node.name] = lost
+        stopped_nodes = [node for node in self._cluster.nodes if not node.is_up and node.name not in renamed_nodes]
+        for node in stopped_nodes:
+            if lost_streams := self._streams_of_stale_peers(node):
+                lost_by_node[node.name] = lost_streams
         return lost_by_node
 
-    def _held_by_namesake(self, name: str) -> frozenset[StreamKey]:
+    def _streams_under_same_name(self, name: str) -> frozenset[StreamKey]:
         """Return the streams on the disks of other nodes that have this node's server name and will keep it."""
         streams: set[StreamKey] = set()
         for node in self._cluster.nodes:
-            is_namesake = node.name != name and self.peer(node.name) == self.peer(name)
-            if is_namesake and not is_renamed(node):
+            has_same_server_name = node.name != name and self.peer(node.name) == self.peer(name)
+            if has_same_server_name and not is_renamed(node):
                 streams.update(held_streams(node))
         return frozenset(streams)
 
-    def _held_for_stale_peers(self, node: Node) -> tuple[StreamKey, ...]:
+    def _streams_of_stale_peers(self, node: Node) -> tuple[StreamKey, ...]:
         """Return the streams on a node's disk that are assigned only to stale peers, as after a rename of the node."""
         on_disk = held_streams(node)
         streams = []
@@ -447,8 +447,7 @@ class Prediction(WholeCopies):
         streams_by_node: dict[str, list[StreamKey]] = {}
         for key, assignment in (self.assignments or {}).items():
             nodes = [self._nodes_by_peer[peer] for peer in assignment.peers if peer in self._nodes_by_peer]
-            # self.copies has the peers with a complete copy. It omits mirrors and memory streams, which do not count
-            # here
+            # self.copies has the peers with a complete replica, for file streams that are not mirrors
             has_no_copy = key in self.copies and not self.copies[key]
             if has_no_copy and all(node.is_down for node in nodes):
                 for node in nodes:
@@ -488,10 +487,10 @@ class Prediction(WholeCopies):
 
         Nothing is yielded unless such nodes and those known to be empty are a majority, which could outvote the data.
         """
-        meta_by_node = {node.name: meta_store(node) for node in self._cluster.nodes}
+        meta_state_by_node = {node.name: meta_store(node) for node in self._cluster.nodes}
         empty_count = 0
         why_unread_by_node: dict[str, Missing] = {}
-        for name, meta in meta_by_node.items():
+        for name, meta in meta_state_by_node.items():
             if not isinstance(meta, Missing):
                 continue
             if meta.is_absence:

@@ -15,7 +15,7 @@ For servers that do not run yet, make the room of plain values::
     room = Room.of(nodes, [AccountRoom.of(token), ...], streams)
 
 Changes are judged in order. One that fits reduces the room for later ones, and a refused one does not. So put the
-important streams first. A refusal has a ``Need`` for each obstacle, with a limit that is enough for all changes of the
+important streams first. A refusal has a ``Need`` for each shortage, with a limit that is enough for all changes of the
 list. An unknown value also refuses a change that depends on it: see ``Verdict.is_unknown``.
 
 The counting is that of nats-server (``selectPeerGroup``, ``checkBytesLimits``, ``wouldExceedLimits``):
@@ -84,9 +84,10 @@ class Shortage(StrEnum):
 
 
 class Need(Struct, frozen=True):
-    """One obstacle. ``subject`` is an account's key or a node's name, and ``needed`` the limit that is enough.
+    """One reason why a change does not fit.
 
-    ``sentence`` is for people, and has no full stop.
+    ``subject`` is an account's key or a node's name, and ``needed`` the limit that is enough. ``sentence`` is for
+    people, and has no full stop.
     """
 
     shortage: Shortage
@@ -113,7 +114,7 @@ class Verdict(Struct, frozen=True):
 
     @property
     def reason(self) -> str:
-        """Return why the change does not fit, a sentence for each obstacle, without the last full stop; else empty."""
+        """Return why the change does not fit, a sentence for each need, without the last full stop; else empty."""
         return ". ".join(need.sentence for need in self.needs)
 
 
@@ -123,7 +124,7 @@ def preflight(room: Room, changes: Iterable[Change]) -> tuple[Verdict, ...]:
     A change that fits leaves less room for later ones. A stream may be changed only once.
     """
     wanted = tuple(changes)
-    judge = _Judge(room, wanted)
+    judge = _Preflight(room, wanted)
     return tuple(map(judge.verdict, wanted))
 
 
@@ -159,10 +160,11 @@ def preflight_unmeasured(cluster: Cluster, wanted: Iterable[tuple[Stream, int]])
 
 
 def source_needs(room: Room, stream: StreamUse) -> list[Need]:
-    """Return obstacles if all nodes that have a stream are full, so that none can fill a new replica.
+    """Return a need for each node that has a stream if all of them are full, so that none can fill a new replica.
 
-    A full server gives up the lead of a Raft group (raft.go, ``outOfResources``). The stream then has no leader, or an
-    empty replica becomes its leader.
+    A full server gives up the lead of a Raft group (raft.go, ``outOfResources``). The stream then has no leader, or
+    an
+    empty replica becomes its leader. The list is empty if one of these nodes is not known to be full.
     """
     needs = []
     setting = "jetstream.max_file" if stream.is_file else "jetstream.max_mem"
@@ -171,7 +173,7 @@ def source_needs(room: Room, stream: StreamUse) -> list[Need]:
             continue
         space = _space(stream, node)
         if space.limit is None or space.limit <= 0 or 100 * space.used < _FULL_PERCENT * space.limit:
-            return []
+            return []  # this node may have room, and one is enough
         needed = _rounded_up(with_headroom(space.used))
         sentence = (
             f"{node.name} is full, and cannot fill new replicas. "
@@ -197,7 +199,7 @@ class _Measure(StrEnum):
     ASSETS = "HA assets"
 
 
-class _Key(Struct, frozen=True, gc=False):
+class _UsageKey(Struct, frozen=True, gc=False):
     """The key of a usage counter."""
 
     measure: _Measure
@@ -209,7 +211,7 @@ class _Key(Struct, frozen=True, gc=False):
     """``None`` if files and memory are counted together"""
 
 
-class _Judge:
+class _Preflight:
     """The usage counters of a preflight: before any change, after the accepted ones, and after all requested ones."""
 
     def __init__(self, room: Room, changes: tuple[Change, ...]) -> None:
@@ -226,22 +228,22 @@ class _Judge:
         for change in changes:
             self._requested.update(self._growth(change, self._candidate_nodes(change)))
 
-    def _present_usage(self, accounts: set[str]) -> Counter[_Key]:
+    def _present_usage(self, accounts: set[str]) -> Counter[_UsageKey]:
         """Return the usage of all nodes and of some accounts before any change."""
-        usage = Counter[_Key]()
+        usage = Counter[_UsageKey]()
         for node in self._room.nodes:
-            usage[_Key(_Measure.ASSETS, node.name)] = node.ha_assets
+            usage[_UsageKey(_Measure.ASSETS, node.name)] = node.ha_assets
             for is_file, space in ((True, node.file), (False, node.memory)):
-                usage[_Key(_Measure.STORED, node.name, is_file=is_file)] = space.used
-                usage[_Key(_Measure.RESERVED, node.name, is_file=is_file)] = space.reserved
+                usage[_UsageKey(_Measure.STORED, node.name, is_file=is_file)] = space.used
+                usage[_UsageKey(_Measure.RESERVED, node.name, is_file=is_file)] = space.reserved
         for stream in self._room.streams.values():
             if stream.account in accounts:
                 usage.update(self._account_use(stream, stream.replicas))
         return usage
 
     def verdict(self, change: Change) -> Verdict:
-        """Judge the next change. Without obstacles (``needs``), add its usage, so that later ones have less room."""
-        nodes, placement_needs = self._place(change)
+        """Judge the next change. If it has no ``needs``, add its usage, so that later changes have less room."""
+        nodes, placement_needs = self._possible_nodes_and_needs(change)
         growth = self._growth(change, nodes)
         needs = [*self._account_needs(change, growth), *placement_needs]
         for node in nodes:
@@ -250,7 +252,7 @@ class _Judge:
             self._accepted.update(growth)
         return Verdict(change, tuple(dict.fromkeys(needs)))
 
-    def _account_use(self, stream: StreamUse, replicas: int) -> dict[_Key, int]:
+    def _account_use(self, stream: StreamUse, replicas: int) -> dict[_UsageKey, int]:
         """Return the usage that a stream with this replica count charges to its account; none if no tier applies.
 
         A tier has the account's limits for one replica count. ``tier.replicas`` is 0 for an account without tiers.
@@ -262,14 +264,16 @@ class _Judge:
         # a tier counts each stream once, and a limit without tiers counts every replica
         charged = 1 if tier.replicas else replicas
         return {
-            _Key(_Measure.STORED, stream.account, tier.replicas, stream.is_file): (stream.size or 0) * charged,
-            _Key(_Measure.RESERVED, stream.account, tier.replicas, stream.is_file): stream.max_bytes * charged,
-            _Key(_Measure.MAX_BYTES, stream.account, tier.replicas, stream.is_file): stream.max_bytes,
-            _Key(_Measure.UNMEASURED, stream.account, tier.replicas, stream.is_file): 1 if stream.size is None else 0,
-            _Key(_Measure.STREAMS, stream.account, tier.replicas): 1,
+            _UsageKey(_Measure.STORED, stream.account, tier.replicas, stream.is_file): (stream.size or 0) * charged,
+            _UsageKey(_Measure.RESERVED, stream.account, tier.replicas, stream.is_file): stream.max_bytes * charged,
+            _UsageKey(_Measure.MAX_BYTES, stream.account, tier.replicas, stream.is_file): stream.max_bytes,
+            _UsageKey(_Measure.UNMEASURED, stream.account, tier.replicas, stream.is_file): 1
+            if stream.size is None
+            else 0,
+            _UsageKey(_Measure.STREAMS, stream.account, tier.replicas): 1,
         }
 
-    def _growth(self, change: Change, nodes: Iterable[NodeRoom]) -> Counter[_Key]:
+    def _growth(self, change: Change, nodes: Iterable[NodeRoom]) -> Counter[_UsageKey]:
         """Return how much a change adds to each usage counter, if all of ``nodes`` get a new replica."""
         stream = change.stream
         growth = Counter(self._account_use(stream, change.replicas))
@@ -277,16 +281,16 @@ class _Judge:
         if (stream.account, stream.name) in self._room.streams:
             growth.subtract(self._account_use(stream, stream.replicas))
         for node in nodes:
-            growth[_Key(_Measure.STORED, node.name, is_file=stream.is_file)] = stream.size or 0
-            growth[_Key(_Measure.RESERVED, node.name, is_file=stream.is_file)] = stream.max_bytes
-            growth[_Key(_Measure.ASSETS, node.name)] = _added_raft_groups(change)
+            growth[_UsageKey(_Measure.STORED, node.name, is_file=stream.is_file)] = stream.size or 0
+            growth[_UsageKey(_Measure.RESERVED, node.name, is_file=stream.is_file)] = stream.max_bytes
+            growth[_UsageKey(_Measure.ASSETS, node.name)] = _added_raft_groups(change)
         # a single replica has no Raft group yet, so its node gets the groups too
         if stream.replicas == 1:
             for name in stream.nodes:
-                growth[_Key(_Measure.ASSETS, name)] = _added_raft_groups(change)
+                growth[_UsageKey(_Measure.ASSETS, name)] = _added_raft_groups(change)
         return growth
 
-    def _leaves_headroom(self, key: _Key, added_bytes: int, limit: int) -> bool:
+    def _leaves_headroom(self, key: _UsageKey, added_bytes: int, limit: int) -> bool:
         """Tell whether a usage counter can grow by ``added_bytes`` and leave enough of its limit for clients.
 
         Either ``HEADROOM_PERCENT`` of the limit stay free, or this change and those accepted so far together use at
@@ -305,8 +309,8 @@ class _Judge:
 
         ``owner`` is an account's key, with the replica count of its ``tier``, or a node's name, with ``tier`` ``None``.
         """
-        stored_key = _Key(_Measure.STORED, owner, tier, is_file)
-        reserved_key = _Key(_Measure.RESERVED, owner, tier, is_file)
+        stored_key = _UsageKey(_Measure.STORED, owner, tier, is_file)
+        reserved_key = _UsageKey(_Measure.RESERVED, owner, tier, is_file)
         stored = max(self._requested[stored_key], self._accepted[stored_key])
         reserved = max(self._requested[reserved_key], self._accepted[reserved_key])
         limit = max(with_headroom(stored), reserved, 1)
@@ -316,10 +320,10 @@ class _Judge:
             limit = max(limit, stored + newly_reserved)
         return _rounded_up(limit)
 
-    def _account_needs(self, change: Change, growth: Counter[_Key]) -> Iterator[Need]:
+    def _account_needs(self, change: Change, growth: Counter[_UsageKey]) -> Iterator[Need]:
         """Yield a need for each limit of the stream's account that a change exceeds, or that cannot be judged.
 
-        A need is an obstacle, with the limit that would remove it. ``growth`` is the usage that the change adds.
+        A need describes a shortage, with the limit that would end it. ``growth`` is the usage that the change adds.
         """
         stream = change.stream
         account = self._room.accounts.get(stream.account)
@@ -341,12 +345,12 @@ class _Judge:
         elif self._is_usage_unknown(stream, account, tier, growth):
             yield Need(Shortage.UNKNOWN, account.key, f"{label} has limits, and its usage is unknown")
 
-    def _stream_count_need(self, account: AccountRoom, tier: Tier, growth: Counter[_Key]) -> Need | None:
-        """Return an obstacle if the ``growth`` from a change gives an account's tier more streams than it allows.
+    def _stream_count_need(self, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]) -> Need | None:
+        """Return a need if the ``growth`` from a change gives an account's tier more streams than it allows.
 
-        The obstacle names a limit that is enough for all requested changes. A limit of 0 or less means unlimited.
+        The need names a limit that is enough for all requested changes. A limit of 0 or less means unlimited.
         """
-        key = _Key(_Measure.STREAMS, account.key, tier.replicas)
+        key = _UsageKey(_Measure.STREAMS, account.key, tier.replicas)
         count = self._accepted[key] + growth[key]
         if tier.max_streams <= 0 or count <= tier.max_streams:
             return None
@@ -355,9 +359,9 @@ class _Judge:
         return Need(Shortage.ACCOUNT_STREAMS, account.key, sentence, needed)
 
     def _account_storage_need(
-        self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_Key]
+        self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]
     ) -> Need | None:
-        """Return an obstacle if the ``growth`` from a change exceeds the storage limit of an account's tier.
+        """Return a need if the ``growth`` from a change exceeds the storage limit of an account's tier.
 
         The reserved bytes, which are the sum of ``max_bytes``, must fit, and the stored bytes must leave headroom. A
         limit of 0 allows nothing. ``tier.replicas`` is 0 for an account without tiers.
@@ -366,14 +370,14 @@ class _Judge:
         limit = tier.max_file if is_file else tier.max_memory
         if limit < 0:
             return None  # unlimited
-        reserved_key = _Key(_Measure.RESERVED, account.key, tier.replicas, is_file)
+        reserved_key = _UsageKey(_Measure.RESERVED, account.key, tier.replicas, is_file)
         reserved = self._accepted[reserved_key] + growth[reserved_key]
         if self._has_old_server and not tier.replicas:
             # such a server multiplies max_bytes of all streams by the replicas of the changed one
-            max_bytes_key = _Key(_Measure.MAX_BYTES, account.key, tier.replicas, is_file)
+            max_bytes_key = _UsageKey(_Measure.MAX_BYTES, account.key, tier.replicas, is_file)
             total_max_bytes = self._accepted[max_bytes_key] + growth[max_bytes_key]
             reserved = max(reserved, total_max_bytes * change.replicas)
-        stored_key = _Key(_Measure.STORED, account.key, tier.replicas, is_file)
+        stored_key = _UsageKey(_Measure.STORED, account.key, tier.replicas, is_file)
         fits = limit > 0 and reserved <= limit and self._leaves_headroom(stored_key, growth[stored_key], limit)
         if fits:
             return None
@@ -383,7 +387,9 @@ class _Judge:
         sentence = f"{_describe_tier(account, tier)} needs {requirement}; it has {size_words(limit)}"
         return Need(Shortage.ACCOUNT_STORAGE, account.key, sentence, needed)
 
-    def _is_usage_unknown(self, stream: StreamUse, account: AccountRoom, tier: Tier, growth: Counter[_Key]) -> bool:
+    def _is_usage_unknown(
+        self, stream: StreamUse, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]
+    ) -> bool:
         """Tell whether a tier's limit cannot be judged, because streams of the account or their sizes are unknown.
 
         A storage limit, unless negative for unlimited, needs all streams and their sizes. A limit on the number of
@@ -391,10 +397,10 @@ class _Judge:
         """
         storage_limit = tier.max_file if stream.is_file else tier.max_memory
         if storage_limit >= 0:
-            key = _Key(_Measure.UNMEASURED, account.key, tier.replicas, stream.is_file)
+            key = _UsageKey(_Measure.UNMEASURED, account.key, tier.replicas, stream.is_file)
             unmeasured_streams = self._accepted[key] + growth[key]
             return unmeasured_streams != 0 or not account.is_complete
-        changes_stream_count = growth[_Key(_Measure.STREAMS, account.key, tier.replicas)] != 0
+        changes_stream_count = growth[_UsageKey(_Measure.STREAMS, account.key, tier.replicas)] != 0
         return tier.max_streams > 0 and changes_stream_count and not account.is_complete
 
     def _candidate_nodes(self, change: Change) -> list[NodeRoom]:
@@ -402,56 +408,58 @@ class _Judge:
         stream = change.stream
         if change.replicas <= len(stream.nodes):
             return []
-        return [node for node in self._room.nodes if node.name not in stream.nodes and not _mismatch(stream, node)]
+        return [
+            node for node in self._room.nodes if node.name not in stream.nodes and not _placement_mismatch(stream, node)
+        ]
 
-    def _place(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
-        """Return every node that the server may choose for a new replica, and the obstacles to the placement.
+    def _possible_nodes_and_needs(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
+        """Return every node that the server may choose for a new replica, and the needs that prevent the placement.
 
         The first shortage is reported: too few nodes, too few eligible ones, or too few that differ in their
         ``jetstream.unique_tag``.
         """
         stream = change.stream
-        holders = [node for node in self._room.nodes if node.name in stream.nodes]
+        replica_nodes = [node for node in self._room.nodes if node.name in stream.nodes]
         needs: list[Need] = []
         # a single replica has no Raft group yet, so its node needs room for the groups too
         if stream.replicas == 1:
-            asset_needs = [self._asset_need(change, node) for node in holders]
+            asset_needs = [self._asset_need(change, node) for node in replica_nodes]
             needs.extend(need for need in asset_needs if need is not None)
         new_replicas = change.replicas - len(stream.nodes)
         if new_replicas <= 0:
             return [], needs
         needs += source_needs(self._room, stream)
 
-        others = [node for node in self._room.nodes if node.name not in stream.nodes]
-        obstacle_by_node = {node.name: self._placement_obstacle(change, node) for node in others}
-        eligible = [node for node in others if obstacle_by_node[node.name] is None]
-        if len(obstacle_by_node) < new_replicas:
+        other_nodes = [node for node in self._room.nodes if node.name not in stream.nodes]
+        need_by_node = {node.name: self._placement_need(change, node) for node in other_nodes}
+        eligible = [node for node in other_nodes if need_by_node[node.name] is None]
+        if len(need_by_node) < new_replicas:
             sentence = f"{change.replicas} replicas need {change.replicas} nodes; there are {len(self._room.nodes)}"
             needs.append(Need(Shortage.NODES, "", sentence, change.replicas))
         elif len(eligible) < new_replicas:
-            needs.extend(need for need in obstacle_by_node.values() if need is not None)
+            needs.extend(need for need in need_by_node.values() if need is not None)
         else:
             for prefix in sorted({node.unique_tag for node in self._room.nodes if node.unique_tag}):
-                eligible, need = _with_unique_tags(change, prefix, holders, eligible)
+                eligible, need = _with_unique_tags(change, prefix, replica_nodes, eligible)
                 if need is not None:
                     needs.append(need)
         return eligible, needs
 
-    def _placement_obstacle(self, change: Change, node: NodeRoom) -> Need | None:
+    def _placement_need(self, change: Change, node: NodeRoom) -> Need | None:
         """Return the first reason why the server would not choose a node for a new replica."""
-        if need := _mismatch(change.stream, node):
+        if need := _placement_mismatch(change.stream, node):
             return need
         if need := self._reservation_need(change.stream, node):
             return need
         return self._asset_need(change, node)
 
     def _reservation_need(self, stream: StreamUse, node: NodeRoom) -> Need | None:
-        """Return an obstacle if a node is known to have no room to reserve the ``max_bytes`` of a stream."""
+        """Return a need if a node is known to have no room to reserve the ``max_bytes`` of a stream."""
         limit = _space(stream, node).limit
         if not stream.max_bytes or limit is None or limit == UNLIMITED:
             return None
-        stored = self._accepted[_Key(_Measure.STORED, node.name, is_file=stream.is_file)]
-        reserved = self._accepted[_Key(_Measure.RESERVED, node.name, is_file=stream.is_file)]
+        stored = self._accepted[_UsageKey(_Measure.STORED, node.name, is_file=stream.is_file)]
+        reserved = self._accepted[_UsageKey(_Measure.RESERVED, node.name, is_file=stream.is_file)]
         # a server adds max_bytes to the larger of its stored and its reserved bytes
         required = max(stored, reserved) + stream.max_bytes
         if required <= limit:
@@ -466,14 +474,14 @@ class _Judge:
         return Need(Shortage.NODE_STORAGE, node.name, sentence, needed)
 
     def _asset_need(self, change: Change, node: NodeRoom) -> Need | None:
-        """Return an obstacle if a change would give a node more Raft groups than its ``max_ha_assets``, if that is set.
+        """Return a need if a change would give a node more Raft groups than its ``max_ha_assets``, if that is set.
 
-        Changes that were accepted earlier count too. The obstacle names a limit that is enough for all requested ones.
+        Changes that were accepted earlier count too. The need names a limit that is enough for all requested ones.
         """
         added = _added_raft_groups(change)
         if not node.max_ha_assets or not added:
             return None
-        key = _Key(_Measure.ASSETS, node.name)
+        key = _UsageKey(_Measure.ASSETS, node.name)
         count = self._accepted[key] + added
         if count <= node.max_ha_assets:
             return None
@@ -491,10 +499,11 @@ class _Judge:
         yield from self._space_needs(stream, node)
 
     def _space_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
-        """Yield obstacles unless the messages of a stream are proven to fit the storage limit and the disk of a node.
+        """Yield needs unless the messages of a stream are proven to fit the storage limit and the disk of a node.
 
-        A negative limit means unlimited, and ``None`` unknown. An unknown limit is tolerated while all changes together
-        add at most ``MAX_UNCHECKED_BYTES``. An unknown stream size is always an obstacle.
+        A negative limit means unlimited, and ``None`` unknown. An unknown limit is tolerated while all changes
+        together
+        add at most ``MAX_UNCHECKED_BYTES``. A stream of unknown size never fits.
         """
         limit = _space(stream, node).limit
         if stream.size is None:
@@ -502,7 +511,7 @@ class _Judge:
                 yield _unknown_room(stream, node)
             yield Need(Shortage.UNKNOWN, stream.account, "The size of the stream is unknown")
             return
-        key = _Key(_Measure.STORED, node.name, is_file=stream.is_file)
+        key = _UsageKey(_Measure.STORED, node.name, is_file=stream.is_file)
         # this change and those that were accepted before it
         added_bytes = self._accepted[key] + stream.size - self._before[key]
         if limit is None and added_bytes > MAX_UNCHECKED_BYTES:
@@ -534,7 +543,7 @@ def _describe_tier(account: AccountRoom, tier: Tier) -> str:
 
 
 def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Need]:
-    """Yield an obstacle for each limit on single streams that a stream exceeds in the tier of its account.
+    """Yield a need for each limit on single streams that a stream exceeds in the tier of its account.
 
     ``label`` names the tier or the account at the start of a sentence. A limit of 0 or less means unlimited.
     """
@@ -550,7 +559,7 @@ def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Nee
         yield Need(Shortage.ACCOUNT_CONSUMERS, stream.account, sentence, stream.consumers)
 
 
-def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
+def _placement_mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
     """Return why the server never chooses a node for a stream, however much room it has.
 
     A placement tag that begins with ``!`` excludes the nodes with that tag. Unknown server tags exclude nothing.
@@ -574,20 +583,20 @@ def _mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
 
 
 def _with_unique_tags(
-    change: Change, prefix: str, holders: list[NodeRoom], nodes: list[NodeRoom]
+    change: Change, prefix: str, replica_nodes: list[NodeRoom], nodes: list[NodeRoom]
 ) -> tuple[list[NodeRoom], Need | None]:
-    """Return those candidate ``nodes`` that ``jetstream.unique_tag`` allows, and an obstacle if they are not enough.
+    """Return those candidate ``nodes`` that ``jetstream.unique_tag`` allows, and a need if they are not enough.
 
-    Each replica needs a different server tag with this ``prefix``. The ``holders`` have a replica already, so their
-    tags are taken. If the tags of a node are unknown, all candidates are returned, with that obstacle.
+    Each replica needs a different server tag with this ``prefix``. The ``replica_nodes`` have a replica already, so
+    their tags are taken. If the tags of a node are unknown, all candidates are returned, with a need for these tags.
     """
     # a placement that names such a tag overrides the rule
     if any(tag.removeprefix("!").startswith(prefix) for tag in change.stream.tags):
         return nodes, None
-    for node in (*holders, *nodes):
+    for node in (*replica_nodes, *nodes):
         if node.tags is None:
             return nodes, Need(Shortage.UNKNOWN, node.name, f"The server tags of {node.name} are unknown")
-    used_tags = {_tag_with_prefix(holder, prefix) for holder in holders}
+    used_tags = {_tag_with_prefix(replica_node, prefix) for replica_node in replica_nodes}
     allowed = []
     free_tags = set()
     for node in nodes:

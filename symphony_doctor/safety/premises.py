@@ -1,4 +1,4 @@
-"""The premises of a remedy: what its steps read must not be known to be missing or damaged."""
+"""The preconditions of a remedy: what its steps read must not be known to be missing or damaged."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _CHECKS_OF_FILES: Final = ("CF001", "DL008", "ID008", "ID009", "JS038")
 
 
 class Premises(Struct, frozen=True):
-    """The ``steps`` of a remedy without those that have nothing to do, and its first false premise, if any."""
+    """The ``steps`` of a remedy without those that have nothing to do, and its first unmet precondition, if any."""
 
     steps: tuple[AnyStep, ...]
     false_premise: str = ""
@@ -51,26 +51,30 @@ class Premises(Struct, frozen=True):
 def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
     """Check whether the steps of a remedy rely on a file or a node that is known to be missing or damaged.
 
-    Return the first such false premise and no steps. Otherwise return the steps, except those that would move an absent
-    path aside. The evidence on a node counts only until an earlier step can have created files there.
+    Return the first such unmet precondition, with the checks that can report its cause, and no steps. If there is none,
+    return the steps, except those that would move an absent path aside.
     """
     needed_steps: list[AnyStep] = []
     changed_nodes: set[str | None] = set()
     identity = DataIdentity(cluster)
     for step in steps:
         input_node_name = step.source if isinstance(step, CopyConfiguration) else step.node
-        node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
-        if isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path):
-            continue
-        if wrong_unit := _wrong_unit(cluster, step):
-            return Premises((), wrong_unit, frozenset({("CF016", step.node or "")}))
-        false_premise = _false_leader(cluster, step, changed_nodes)
-        false_premise = false_premise or _wrong_identity(cluster, identity, step, needed_steps)
-        if not false_premise and node is not None:
-            false_premise = _false_premise(node, step)
-        if false_premise:
+        # the evidence on a node no longer counts once an earlier step can have created files there
+        input_node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
+        if isinstance(step, MoveAside) and input_node is not None and _is_absent(input_node, step.path):
+            continue  # there is nothing to move
+        if unit_fault := _wrong_unit(cluster, step):
+            return Premises(steps=(), false_premise=unit_fault, causes=frozenset({("CF016", step.node or "")}))
+
+        unmet_precondition = _unusable_preferred_leader(cluster, step, changed_nodes)
+        if not unmet_precondition:
+            unmet_precondition = _wrong_identity(cluster, identity, step, needed_steps)
+        if not unmet_precondition and input_node is not None:
+            unmet_precondition = _unreadable_input(input_node, step)
+        if unmet_precondition:
             causes = frozenset((code, input_node_name or "") for code in _CHECKS_OF_FILES)
-            return Premises(steps=(), false_premise=false_premise, causes=causes)
+            return Premises(steps=(), false_premise=unmet_precondition, causes=causes)
+
         needed_steps.append(step)
         if isinstance(step, CopyFiles):
             changed_nodes.add(step.to)
@@ -86,9 +90,14 @@ def _wrong_unit(cluster: Cluster, step: AnyStep) -> str:
 
 
 def _wrong_identity(cluster: Cluster, identity: DataIdentity, step: AnyStep, earlier: Iterable[AnyStep]) -> str:
-    """Return why a prepared start would lock clients out; else an empty string. A prediction judges other starts."""
+    """Return why a step would start a node with an identity that locks clients out; else an empty string.
+
+    Only a start that is marked as prepared is judged here, because a prediction judges the other starts. It passes
+    if
+    one of the ``earlier`` steps corrects the node's identity.
+    """
     node = cluster.node(step.node or "") if isinstance(step, Start) and step.is_prepared else None
-    if node is None or any(_settles_identity(node, earlier_step) for earlier_step in earlier):
+    if node is None or any(_corrects_identity(node, earlier_step) for earlier_step in earlier):
         return ""
     if node.name in identity.foreign_files:
         return f"the files of {node.name} have another identity than its data"
@@ -97,13 +106,13 @@ def _wrong_identity(cluster: Cluster, identity: DataIdentity, step: AnyStep, ear
     return ""
 
 
-def _settles_identity(node: Node, step: AnyStep) -> bool:
+def _corrects_identity(node: Node, step: AnyStep) -> bool:
     """Tell whether a step gives a node other files, or gives its meta group to the system account in its files."""
     if step.node != node.name:
         return False
-    written = identity_in(node, NATS)
-    if isinstance(step, Move) and isinstance(step.target, str) and written is not None:
-        return posixpath.basename(step.target) == written.system_account
+    written_identity = identity_in(node, NATS)
+    if isinstance(step, Move) and isinstance(step.target, str) and written_identity is not None:
+        return posixpath.basename(step.target) == written_identity.system_account
     return isinstance(step, CopyConfiguration)
 
 
@@ -115,7 +124,7 @@ def _can_create_files(step: AnyStep) -> bool:
     return isinstance(step, kinds) and not step.only_reads
 
 
-def _false_premise(node: Node, step: AnyStep) -> str:
+def _unreadable_input(node: Node, step: AnyStep) -> str:
     """Return why a step cannot read its input files on a node; empty if no evidence shows such a fault.
 
     The inputs are the configuration files to copy or to edit automatically, a JWT file that ``nats`` sends, and the
@@ -128,7 +137,7 @@ def _false_premise(node: Node, step: AnyStep) -> str:
     if isinstance(step, Nats) and isinstance(step.input, str):
         return _unusable_jwt(node, step.input)
     if not isinstance(step, Move | CopyFiles) or isinstance(step, MoveAside) or not isinstance(step.path, str):
-        return ""
+        return ""  # the step needs no path that must exist already
     subdirectories = step.members if isinstance(step, CopyFiles) else ()
     paths = [posixpath.join(step.path, name) for name in subdirectories] if subdirectories else [step.path]
     for path in paths:
@@ -167,7 +176,7 @@ def _unusable_jwt(node: Node, path: str) -> str:
     return "" if isinstance(tokens[0], Token) else f"{path} on {node.name} is not a readable JWT"
 
 
-def _false_leader(cluster: Cluster, step: AnyStep, changed_nodes: set[str | None]) -> str:
+def _unusable_preferred_leader(cluster: Cluster, step: AnyStep, changed_nodes: set[str | None]) -> str:
     """Return why the node that a ``nats`` step prefers as a stream's leader cannot lead; else an empty string.
 
     ``changed_nodes`` are not judged, because earlier steps may have started or repaired them.

@@ -52,8 +52,10 @@ def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
 def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
     """Return the streams whose replica on a restarted node may be out of sync, each with its missing messages.
 
-    A stream that has lost its leader or its followers since ``before`` the restart counts too, with 0 for an unknown
-    number. Under load, ``now`` needs an earlier sample: see ``ReplicaSync``.
+    The streams are keyed by account and name. One that has lost its leader or its followers since ``before`` the
+    restart counts too, with 0 for an unknown number. While clients write, a replica is always a little behind, so
+    the
+    snapshot ``now`` then needs an earlier sample to show that it is in sync.
     """
     node = now.node(name)
     sync = ReplicaSync(now)
@@ -83,18 +85,20 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
     whose loss is announced before the stop.
     """
     for stream in before.streams:
-        old = led_state(stream)
-        new = led_state(now.stream(stream.account, stream.name))
-        if old is None or new is None:
+        state_before = led_state(stream)
+        state_now = led_state(now.stream(stream.account, stream.name))
+        if state_before is None or state_now is None:
             continue
-        is_single_copy_in_memory = not stream.config.is_file and not old.replicas
+        is_single_copy_in_memory = not stream.config.is_file and not state_before.replicas
         if is_single_copy_in_memory:
             continue
         # a mirror takes its sequences from its origin, and a recreated stream is the work of a client
-        is_recreated = 0 < old.created_at < new.created_at - timing.CLOCK_TOLERANCE
+        is_recreated = 0 < state_before.created_at < state_now.created_at - timing.CLOCK_TOLERANCE
         if stream.config.mirror is not None or is_recreated:
             continue
-        if text := lost_messages(stream.name, copy_of(old.leader, old), copy_of(new.leader, new)):
+        if text := lost_messages(
+            stream.name, copy_of(state_before.leader, state_before), copy_of(state_now.leader, state_now)
+        ):
             yield text
 
 

@@ -79,22 +79,28 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
 
 
 def preconditions(operation: Operation, forecast: Forecast) -> tuple[str, ...]:
-    """Return what to verify, so that a step with an unknown effect loses no data."""
-    renamed = [node for node, missing in forecast.unknown if missing == UNKNOWN_SECOND_COPIES]
-    others = ", ".join(dict.fromkeys(node for node, missing in forecast.unknown if missing != UNKNOWN_SECOND_COPIES))
+    """Return what a person must verify before a step whose ``forecast`` cannot exclude a loss of data.
+
+    The tasks ask about second copies on a node that ran under another node's name. For other nodes with missing
+    evidence, they ask about an empty store before a start, and about only copies before any other step.
+    """
+    renamed_nodes = [node for node, missing in forecast.unknown if missing == UNKNOWN_SECOND_COPIES]
+    other_nodes = ", ".join(
+        dict.fromkeys(node for node, missing in forecast.unknown if missing != UNKNOWN_SECOND_COPIES)
+    )
     tasks = []
-    if renamed:
+    if renamed_nodes:
         tasks.append(
-            f"Make sure that no stream with one replica has a second copy on {join_names(renamed)}, made under "
+            f"Make sure that no stream with one replica has a second copy on {join_names(renamed_nodes)}, made under "
             "another node's name: the start deletes it"
         )
-    if others and operation is Operation.START:
+    if other_nodes and operation is Operation.START:
         tasks.append(
-            f"Make sure that storage/jetstream on {others} is not empty; to new disks, copy the storage of a node "
+            f"Make sure that storage/jetstream on {other_nodes} is not empty; to new disks, copy the storage of a node "
             "with the data"
         )
-    elif others:
-        tasks.append(f"Make sure that no stream has its only copy on {others}")
+    elif other_nodes:
+        tasks.append(f"Make sure that no stream has its only copy on {other_nodes}")
     return tuple(tasks)
 
 
@@ -102,7 +108,7 @@ def copy_refusal(cost: Cost) -> Remedy:
     """Return the refusal to discard replicas, because they have messages that the remaining ones lack."""
     nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
     title = f"Keep the data of {nodes}, which has messages that would be lost"
-    return Remedy(title, (), follow_ups=_comparisons(cost.conflicts))
+    return Remedy(title, (), follow_ups=_comparison_tasks(cost.conflicts))
 
 
 def copy_preconditions(cost: Cost) -> tuple[str, ...]:
@@ -114,7 +120,7 @@ def copy_preconditions(cost: Cost) -> tuple[str, ...]:
     tasks: list[str] = []
     if cost.conflicts:
         nodes = join_names(dict.fromkeys(conflict.node for conflict in cost.conflicts))
-        tasks += (*_comparisons(cost.conflicts), f"Decide whether to give up messages of {nodes}")
+        tasks += (*_comparison_tasks(cost.conflicts), f"Decide whether to give up messages of {nodes}")
     if cost.unknown:
         names = list(dict.fromkeys(stream.name for stream in cost.unknown))
         shown = names[:_MAX_NAMED_STREAMS]
@@ -127,8 +133,11 @@ def copy_preconditions(cost: Cost) -> tuple[str, ...]:
     return tuple(tasks)
 
 
-def _comparisons(conflicts: Iterable[Conflict]) -> tuple[str, ...]:
-    """Return a task with the message counts of the discarded and the kept copies, for each of the first streams."""
+def _comparison_tasks(conflicts: Iterable[Conflict]) -> tuple[str, ...]:
+    """Return tasks that ask a person to compare replicas, with the message counts of the discarded and the kept ones.
+
+    There is one task for each of the first few streams, and one more that counts the rest.
+    """
     # by account and stream name, phrases such as "5 messages up to 7 on node1"
     phrases_by_stream: dict[tuple[str, str], list[str]] = {}
     # system buckets last: they help least with the decision

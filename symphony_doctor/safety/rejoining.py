@@ -24,7 +24,20 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
     for entry in in_files:
         if flaw := _expiry_flaw(node, entry, now=cluster.observed_at):
             return flaw
-    # the next start loads the files, so the certificates on the port count only if no file was read
+    if flaw := _chain_flaw(cluster, node, certificates, in_files):
+        return flaw
+    if misnamed := with_wrong_name(cluster).get(node.name):
+        return f"its certificate {misnamed.files.certificate.path} is not valid for {misnamed.host}"
+    return _ca_mismatch(cluster, node) or expired_peers(cluster, node)
+
+
+def _chain_flaw(
+    cluster: Cluster, node: Node, certificates: tuple[PortCertificate, ...], in_files: list[PortCertificate]
+) -> str:
+    """Return a clause if one of a node's route ``certificates`` has an incomplete chain; else an empty string.
+
+    The next start loads those ``in_files``, so a certificate that only the port presents counts if no file was read.
+    """
     for incomplete in incomplete_chains(cluster):
         if incomplete.node != node.name or not incomplete.on_routes:
             continue
@@ -33,9 +46,7 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
         if not in_files and incomplete.entry in certificates:
             options = node_options("--node or --ssh")
             return f"its certificate chain is incomplete, unless its file was corrected (use {options} to read it)"
-    if misnamed := with_wrong_name(cluster).get(node.name):
-        return f"its certificate {misnamed.files.certificate.path} is not valid for {misnamed.host}"
-    return _ca_mismatch(cluster, node) or expired_peers(cluster, node)
+    return ""
 
 
 def presents_expired(node: Node, now: float) -> bool:
@@ -44,7 +55,10 @@ def presents_expired(node: Node, now: float) -> bool:
 
 
 def expired_peers(cluster: Cluster, node: Node) -> str:
-    """Return a clause if a node with a valid certificate reaches a majority only through routes that are still open."""
+    """Return a clause if a majority of the nodes presents expired route certificates, and this node does not.
+
+    Its open routes to them still work, but it would reject them after a restart. Otherwise return an empty string.
+    """
     expired = [peer.name for peer in cluster.nodes if presents_expired(peer, cluster.observed_at)]
     if node.name in expired or len(expired) < cluster.majority:
         return ""
@@ -64,7 +78,8 @@ def _expiry_flaw(node: Node, entry: PortCertificate, now: float) -> str:
     trust = route_trust(node)
     if trust is not None and any(map(issuer.matches, trust.accepted)):
         return ""  # the issuer's certificate in the CA file replaces the one in the chain
-    if issuer.is_root is False and (issuer.not_after or 0.0) < now:
+    is_intermediate = issuer.is_root is False  # None means unknown
+    if is_intermediate and (issuer.not_after or 0.0) < now:
         return f"the intermediate certificate in {path} has expired"
     return ""
 

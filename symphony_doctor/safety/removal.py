@@ -182,7 +182,7 @@ def is_known(cluster: Cluster, name: str) -> bool:
         return True
     if find_node(cluster, name) is not None:
         return True
-    return any(_addresses(cluster.nodes, node=None, name=name))
+    return any(_route_addresses_of(cluster.nodes, node=None, name=name))
 
 
 def dropped_routes(cluster: Cluster) -> frozenset[str]:
@@ -202,65 +202,129 @@ def plan_removal(
     ``name`` is a node name, a server name or a peer id. ``has_access`` returns whether the streams of an account can be
     changed. ``addresses`` are route addresses that an earlier call has found for the node.
     """
-    node = find_node(cluster, name, addresses)
-    server_name = node.peer_name if node is not None and isinstance(node.server_name, Seen) else name
-    group = meta_peers(cluster)
-    pod, further_pods = _dropped_with(cluster, name, node)
-    if pod is not None and name not in group:
-        server_name = pod.server
-    peer = name if name in group else peer_id(server_name)
-    further_names = {gone.node for gone in further_pods}
-    further_nodes = [other for other in cluster.nodes if other.name in further_names]
-    others = tuple(other for other in cluster.nodes if other is not node and other not in further_nodes)
-    leaving = {peer: server_name} | {peer_id(gone.server): gone.server for gone in further_pods}
-    leaving_peers = {leaving_id: server for leaving_id, server in leaving.items() if leaving_id in group}
-    is_up = node is not None and node.is_up
-    is_peer = bool(leaving_peers)
-    if refusal := _cluster_obstacle(cluster, node, name, others, group):
-        return refusal
-    # after a scaling down, the operator has decided on the size
-    decides_size = (is_up or is_peer) and pod is None
-    if refusal := _remainder_obstacle(cluster, name, others, group.difference(leaving), decides_size=decides_size):
-        return refusal
-    if refusal := _ordinal_obstacle(cluster, node) or _consumer_obstacle(cluster, leaving_peers):
+    departure = _find_departure(cluster, name, addresses)
+    if refusal := _refusal_of_departure(cluster, name, departure):
         return refusal
 
+    node = departure.node
+    remaining = departure.remaining_nodes
     # without a directory, node.name may be just a route address, so it is not used
     node_name = node.name if node is not None and node.directory else ""
     lost: tuple[OnlyCopy, ...] = ()
     doubts: tuple[str, ...] = ()
-    if is_peer and not is_up:
+    if departure.is_peer and not departure.is_up:
         # data cannot be moved off a peer that is down: find its only copies, and the reasons why there may be more
-        lost, doubts = _lost_with(cluster, [node_name] if node_name and not further_pods else leaving_peers)
-    stream_plans = _StreamPlanner(cluster, node, leaving, others, has_access, is_peer=is_peer).plan(lost)
+        names_or_ids = [node_name] if node_name and not departure.further_pods else list(departure.peers)
+        lost, doubts = _losses_and_doubts(cluster, names_or_ids)
+    planner = _StreamPlanner(cluster, node, departure.servers, remaining, has_access, is_peer=departure.is_peer)
+    stream_plans = planner.plan(lost)
     if isinstance(stream_plans, Refusal):
         return stream_plans
 
-    all_addresses = frozenset((*addresses, *_addresses(others, node, name)))
-    for further_node in further_nodes:
-        all_addresses |= frozenset(_addresses(others, further_node, further_node.name))
+    all_addresses = frozenset((*addresses, *_route_addresses_of(remaining, node, name)))
+    for further_node in departure.further_nodes:
+        all_addresses |= frozenset(_route_addresses_of(remaining, further_node, further_node.name))
     # these servers run with a route to the node, and need a restart to drop it
-    still_routing = [other for other in others if all_addresses.intersection(_running_routes(other))]
+    still_routing = [other for other in remaining if all_addresses.intersection(_running_routes(other))]
     return Removal(
         node=node_name or name,
-        server=server_name,
-        peer=peer,
-        is_up=is_up,
-        is_peer=is_peer,
-        remaining=tuple(other.name for other in others),
+        server=departure.server_name,
+        peer=departure.peer,
+        is_up=departure.is_up,
+        is_peer=departure.is_peer,
+        remaining=tuple(other.name for other in remaining),
         addresses=tuple(sorted(all_addresses)),
         streams=stream_plans,
-        routes=tuple(_routes_to(all_addresses, others)),
+        routes=tuple(_routes_to(all_addresses, remaining)),
         unread=tuple(other.name for other in still_routing if not isinstance(other.nats_config, Seen)),
         restarts=tuple(other.name for other in still_routing),
         lost=lost,
         doubts=doubts,
-        peers=tuple(leaving_peers.items()),
-        further_servers=tuple(gone.server for gone in further_pods),
+        peers=tuple(departure.peers.items()),
+        further_servers=tuple(pod.server for pod in departure.further_pods),
     )
 
 
-def _dropped_with(cluster: Cluster, name: str, node: Node | None) -> tuple[DroppedPod | None, list[DroppedPod]]:
+class _Departure(Struct, frozen=True, kw_only=True):
+    """What leaves a cluster with the removal of one named node or peer, and which nodes remain."""
+
+    node: Node | None
+    """``None`` for a peer that is no longer a node"""
+    server_name: str
+    peer: str
+    is_scaled_down: bool
+    """a scaling down of its StatefulSet has dropped the node's pod"""
+    further_pods: list[DroppedPod]
+    """the other pods that this scaling down has dropped, which leave too"""
+    further_nodes: list[Node]
+    """the nodes of these pods"""
+    servers: dict[str, str]
+    """the name of each leaving server, by its peer id"""
+    peers: dict[str, str]
+    """those of the ``servers`` that are still peers of the meta group"""
+    remaining_nodes: tuple[Node, ...]
+
+    @property
+    def is_up(self) -> bool:
+        """Tell whether the named node still runs."""
+        return self.node is not None and self.node.is_up
+
+    @property
+    def is_peer(self) -> bool:
+        """Tell whether any leaving server is still a peer of the meta group."""
+        return bool(self.peers)
+
+
+def _find_departure(cluster: Cluster, name: str, addresses: Collection[str]) -> _Departure:
+    """Return what leaves the cluster with ``name``, which is a node name, a server name or a peer id.
+
+    If a scaling down has dropped the node's pod, all dropped pods leave together. ``addresses`` are route addresses
+    that an earlier plan has found for the node.
+    """
+    node = find_node(cluster, name, addresses)
+    dropped_pod, further_pods = _dropped_pod_and_others(cluster, name, node)
+    present_peers = meta_peers(cluster)
+    is_peer_id = name in present_peers
+    if dropped_pod is not None and not is_peer_id:
+        server_name = dropped_pod.server
+    elif node is not None and isinstance(node.server_name, Seen):
+        server_name = node.peer_name
+    else:
+        server_name = name
+    peer = name if is_peer_id else peer_id(server_name)
+    leaving_servers = {peer: server_name} | {peer_id(pod.server): pod.server for pod in further_pods}
+    further_node_names = {pod.node for pod in further_pods}
+    further_nodes = [other for other in cluster.nodes if other.name in further_node_names]
+    return _Departure(
+        node=node,
+        server_name=server_name,
+        peer=peer,
+        is_scaled_down=dropped_pod is not None,
+        further_pods=further_pods,
+        further_nodes=further_nodes,
+        servers=leaving_servers,
+        peers={server_id: server for server_id, server in leaving_servers.items() if server_id in present_peers},
+        remaining_nodes=tuple(other for other in cluster.nodes if other is not node and other not in further_nodes),
+    )
+
+
+def _refusal_of_departure(cluster: Cluster, name: str, departure: _Departure) -> Refusal | None:
+    """Return the first reason against the removal of the node ``name``, apart from its streams; ``None`` if none."""
+    present_peers = meta_peers(cluster)
+    remaining = departure.remaining_nodes
+    if refusal := _refusal_for_cluster_state(cluster, departure.node, name, remaining, present_peers):
+        return refusal
+    # after a scaling down, the operator has decided on the size
+    decides_size = (departure.is_up or departure.is_peer) and not departure.is_scaled_down
+    remaining_peers = present_peers.difference(departure.servers)
+    if refusal := _refusal_for_remaining_nodes(cluster, name, remaining, remaining_peers, decides_size=decides_size):
+        return refusal
+    return _ordinal_refusal(cluster, departure.node) or _consumer_refusal(cluster, departure.peers)
+
+
+def _dropped_pod_and_others(
+    cluster: Cluster, name: str, node: Node | None
+) -> tuple[DroppedPod | None, list[DroppedPod]]:
     """Return the pod of a node or peer if a scaling down has dropped it, and then also the other dropped pods."""
     pods = dropped_pods(cluster)
     for pod in pods:
@@ -269,22 +333,22 @@ def _dropped_with(cluster: Cluster, name: str, node: Node | None) -> tuple[Dropp
     return None, []
 
 
-def _ordinal_obstacle(cluster: Cluster, node: Node | None) -> Refusal | None:
+def _ordinal_refusal(cluster: Cluster, node: Node | None) -> Refusal | None:
     """Refuse a pod that its StatefulSet would create again. A scaling down takes only the last one."""
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None or node is None:
         return None
     pod = pod_name_of(cluster, node)
-    wanted = stateful_set.wanted_pods
-    if pod not in wanted[:-1]:
+    wanted_pods = stateful_set.wanted_pods
+    if pod not in wanted_pods[:-1]:
         return None
     return Refusal(
         f"StatefulSet {stateful_set.name} would create {pod} again. Only its last pod can leave. "
-        f"To scale down, run {doctor_command('remove-node', wanted[-1])}"
+        f"To scale down, run {doctor_command('remove-node', wanted_pods[-1])}"
     )
 
 
-def _consumer_obstacle(cluster: Cluster, peers: Collection[str]) -> Refusal | None:
+def _consumer_refusal(cluster: Cluster, peers: Collection[str]) -> Refusal | None:
     """Refuse to remove several peers while a consumer lacks a leader: they may have its newest position."""
     if len(peers) <= 1:
         return None
@@ -309,12 +373,12 @@ def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
     if not is_known(cluster, name) and not is_stored_peer:
         return Refusal(f"No node {name} was found. The nodes: {join_names(member.name for member in cluster.nodes)}")
     others = tuple(other for other in cluster.nodes if other is not node)
-    pod, _ = _dropped_with(cluster, name, node)
-    too_few = _remainder_obstacle(cluster, name, others, peers=frozenset(), decides_size=pod is None)
-    return too_few or _ordinal_obstacle(cluster, node)
+    pod, _ = _dropped_pod_and_others(cluster, name, node)
+    too_few = _refusal_for_remaining_nodes(cluster, name, others, peers=frozenset(), decides_size=pod is None)
+    return too_few or _ordinal_refusal(cluster, node)
 
 
-def _remainder_obstacle(
+def _refusal_for_remaining_nodes(
     cluster: Cluster, name: str, others: tuple[Node, ...], peers: frozenset[str], *, decides_size: bool
 ) -> Refusal | None:
     """Return why the cluster would not be sound without the node ``name``: it has stale peers, or too few nodes.
@@ -340,7 +404,7 @@ def _remainder_obstacle(
     )
 
 
-def _lost_with(cluster: Cluster, names: Iterable[str]) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
+def _losses_and_doubts(cluster: Cluster, names: Iterable[str]) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
     """Return the data that only some nodes or peers have, and the reasons why there may be more."""
     risks = lost_with(cluster, Operation.REMOVE, names)
     lost = tuple(risk for risk in risks if isinstance(risk, OnlyCopy))
@@ -357,11 +421,11 @@ def _routes_to(addresses: frozenset[str], nodes: tuple[Node, ...]) -> Iterator[t
 
 
 def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
-    """Return the consumers with a lasting position that the removal of the peer can delete, as ``STREAM > NAME``.
+    """Return the consumers with a durable position that the removal of the peer can delete, as ``STREAM > NAME``.
 
-    Before 2.15 (``is_staged``), a server deletes each consumer without a durable name that has a replica on the removed
-    peer. ``is_durable`` also covers long-lived consumers without such a name, while ``records`` list only those with
-    one. Streams that are kept or moved first have no replica on the peer by then.
+    Before 2.15, a server deletes each consumer without a durable name that has a replica on the removed peer. The
+    servers report such long-lived consumers as ``is_durable`` too, while the ledger's ``records`` list only those
+    with a durable name. Streams that are kept or moved first have no replica on the peer by then.
     """
     versions = [node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)]
     if not removal.is_peer or all(map(is_staged, versions)):
@@ -382,7 +446,7 @@ def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Reco
     return tuple(names)
 
 
-def _cluster_obstacle(
+def _refusal_for_cluster_state(
     cluster: Cluster, node: Node | None, name: str, others: tuple[Node, ...], peers: frozenset[str]
 ) -> Refusal | None:
     """Return why the state of the cluster allows no removal. ``Unready`` is a refusal that can pass with time.
@@ -439,7 +503,7 @@ def _running_routes(node: Node) -> tuple[str, ...]:
     return node.server.value.cluster_routes if isinstance(node.server, Seen) else ()
 
 
-def _addresses(others: Iterable[Node], node: Node | None, name: str) -> Iterator[str]:
+def _route_addresses_of(others: Iterable[Node], node: Node | None, name: str) -> Iterator[str]:
     """Yield the addresses in the routes of ``others`` that lead to the node ``name``, and can lead to no other.
 
     Without a known ``node``, this includes routes that a server still runs with but that its file no longer has.
@@ -463,8 +527,8 @@ def _room_on(room: Room, names: set[str]) -> Room:
     nodes = [node for node in room.nodes if node.name in names]
     streams = []
     for stream in room.streams.values():
-        holders = names.intersection(stream.nodes)
-        streams.append(replace(stream, nodes=tuple(sorted(holders))))
+        replica_nodes = names.intersection(stream.nodes)
+        streams.append(replace(stream, nodes=tuple(sorted(replica_nodes))))
     return Room.of(nodes, room.accounts.values(), streams)
 
 
@@ -521,8 +585,8 @@ class _StreamPlanner:
         # try the replica count of the policy first, and then the smallest one that tolerates a failure
         for wanted in dict.fromkeys((replicas_wanted(self._remaining_count), MIN_FAULT_TOLERANT)):
             to_raise = [stream for stream in streams if self._may_raise(stream, plans)]
-            plans.update(self._raised(to_raise, plans, wanted))
-        if problems := list(self._problems(plans)):
+            plans.update(self._plan_more_replicas(to_raise, plans, wanted))
+        if problems := list(self._placement_problems(plans)):
             return Refusal("\n".join(problems))
         return tuple(replace(plan, consumers=self._consumers_to_raise(plan)) for plan in plans.values())
 
@@ -563,9 +627,9 @@ class _StreamPlanner:
             treatment = Treatment.REPLACE
         else:
             treatment = Treatment.KEEP
-        mark = mark_in(stream.config)
-        # an interrupted scaling leaves a mark, and can leave an interest stream "held" with limits retention
-        is_held = mark is not None and mark.is_held
+        # an interrupted scaling leaves a note in the metadata, and can leave an interest stream with limits retention
+        scaling_note = mark_in(stream.config)
+        was_interest = scaling_note is not None and scaling_note.is_held
         return StreamPlan(
             account=stream.account,
             account_name=stream.account_name or stream.account,
@@ -574,8 +638,8 @@ class _StreamPlanner:
             had=present_replicas,
             replicas=final_replicas,
             size=stream.state.stored_bytes if stream.state else 0,
-            is_interest=setting(stream.config, "retention") == "interest" or is_held,
-            is_marked=mark is not None,
+            is_interest=setting(stream.config, "retention") == "interest" or was_interest,
+            is_marked=scaling_note is not None,
             is_blocked=self._is_blocked(stream),
         )
 
@@ -589,17 +653,20 @@ class _StreamPlanner:
         is_view = is_system_view(stream.config.mirror or "", stream.config.storage)
         return plans[stream.account, stream.name].replicas < MIN_FAULT_TOLERANT and not is_view
 
-    def _raised(self, streams: list[Stream], plans: dict[Key, StreamPlan], wanted: int) -> dict[Key, StreamPlan]:
-        """Return new plans for ``streams``: raised to ``wanted`` replicas, or with the obstacle in ``why_few``.
+    def _plan_more_replicas(
+        self, streams: list[Stream], plans: dict[Key, StreamPlan], wanted: int
+    ) -> dict[Key, StreamPlan]:
+        """Return new plans for ``streams``: raised to ``wanted`` replicas, or with the refusal in ``why_few``.
 
-        A stream needs credentials, servers that can scale it safely, and room. ``plans`` are the plans of all streams
+        A stream needs credentials, servers that can scale it safely, and room. ``plans`` are the plans of all
+        streams
         so far, by account and stream name.
         """
         # an empty text means that the stream can be raised
-        obstacles: dict[Key, str] = {}
+        refusals: dict[Key, str] = {}
         for stream in streams:
             key = (stream.account, stream.name)
-            obstacles[key] = self._scaling_obstacle(stream) if self._has_access(stream.account) else "no credentials"
+            refusals[key] = self._scaling_refusal(stream) if self._has_access(stream.account) else "no credentials"
 
         rooms = [self._room_after]
         if self._is_up:
@@ -609,24 +676,25 @@ class _StreamPlanner:
         for room in rooms:
             # the earlier changes take their room first, and only the verdicts on the new ones count
             earlier_changes = [Change(room.streams[key], plans[key].replicas) for key in already_raised]
-            new_changes = [Change(room.streams[key], wanted) for key, obstacle in obstacles.items() if not obstacle]
+            new_changes = [Change(room.streams[key], wanted) for key, refusal in refusals.items() if not refusal]
             verdicts = preflight(room, earlier_changes + new_changes)
             for verdict in verdicts[len(earlier_changes) :]:
-                obstacles[verdict.change.stream.account, verdict.change.stream.name] = verdict.reason
+                judged = verdict.change.stream
+                refusals[judged.account, judged.name] = verdict.reason
 
         new_plans = {}
-        for key, obstacle in obstacles.items():
-            if obstacle:
-                new_plans[key] = replace(plans[key], why_few=obstacle)
+        for key, refusal in refusals.items():
+            if refusal:
+                new_plans[key] = replace(plans[key], why_few=refusal)
             else:
                 new_plans[key] = replace(plans[key], treatment=Treatment.RAISE, replicas=wanted, why_few="")
         return new_plans
 
-    def _scaling_obstacle(self, stream: Stream) -> str:
+    def _scaling_refusal(self, stream: Stream) -> str:
         """Return why the servers cannot give a stream a new replica safely; empty if they can."""
         return stream_obstacle(stream, [node.version for node in self._room_after.nodes])
 
-    def _problems(self, plans: dict[Key, StreamPlan]) -> Iterator[str]:
+    def _placement_problems(self, plans: dict[Key, StreamPlan]) -> Iterator[str]:
         """Yield a sentence for each stream whose planned replicas cannot be placed on the remaining nodes."""
         affected = [plan for plan in plans.values() if plan.treatment is not Treatment.KEEP]
         changes = [Change(self._usage_to_place(plan), plan.replicas) for plan in affected]
@@ -637,7 +705,7 @@ class _StreamPlanner:
                 yield f"Stream {plan.name} of account {plan.account_name} cannot leave the node: {'. '.join(reasons)}"
 
     def _reasons_against(self, plan: StreamPlan, verdict: Verdict) -> list[str]:
-        """Return why the plan of a stream cannot be carried out: a lack of room in ``verdict``, or an unsafe move.
+        """Return why the plan of a stream cannot be executed: a lack of room in ``verdict``, or an unsafe move.
 
         Limits that apply only when a stream or a consumer is created are ignored.
         """
@@ -648,9 +716,9 @@ class _StreamPlanner:
         reasons = [need.sentence for need in needs]
         stream = self._cluster.stream(plan.account, plan.name)
         if plan.treatment is Treatment.MOVE and stream is not None:
-            obstacle = self._scaling_obstacle(stream)
-            if obstacle:
-                reasons.append(obstacle)
+            refusal = self._scaling_refusal(stream)
+            if refusal:
+                reasons.append(refusal)
             # the verdict is for the remaining nodes, but the messages come from the one that leaves
             usage = self._room_now.streams[plan.account, plan.name]
             reasons.extend(need.sentence for need in source_needs(self._room_now, usage))

@@ -1,4 +1,4 @@
-"""Which streams the doctor keeps before it starts a node, and when the server has deleted those that it does not know.
+"""Which streams go into a restore point before a node starts, and when the server has deleted unassigned streams.
 
 ``prediction`` names the losses that it can foresee. These rules do not use it: a stream is kept unless there is
 evidence that its node starts as it ran before, or that other nodes have it.
@@ -44,11 +44,14 @@ class LastRun(Struct, frozen=True):
     def of(cls, node: Node) -> LastRun:
         """Return the values of a node's server. If it is down, they are those of its log or its files."""
         pending_change = store_change(node) if node.is_up else None
+        store_path = node.store.where
+        if pending_change:
+            store_path, _next_store_path = pending_change
         return cls(
             server_name=last_server_name(node),
             cluster_name=_text(node.cluster_name),
             system_account=_text(node.system_account),
-            store=pending_change[0] if pending_change else node.store.where,
+            store=store_path,
             version=_text(node.version),
             was_standalone=isinstance(node.greeting, Seen) and not node.greeting.value.cluster,
         )
@@ -64,40 +67,43 @@ def starts_changed(node: Node, last_run: LastRun, stored_peers: Collection[str])
     ``stored_peers`` are the peer ids of the meta group in its store, under the system account of its nats.config.
     """
     if isinstance(node.nats_config, Missing):
-        return True
+        return True  # the next start is unknown
     config = node.nats_config.value
     # a name from the environment is known only from the server
-    name = config.server_name.value if config.server_name else last_run.server_name
-    if last_run.was_standalone or peer_id(name) not in stored_peers:
+    server_name = config.server_name.value if config.server_name else last_run.server_name
+    joins_as_new_peer = last_run.was_standalone or peer_id(server_name) not in stored_peers
+    if joins_as_new_peer:
         return True
     cluster_name = config.cluster.name.value if config.cluster and config.cluster.name else ""
-    then_and_now = (
-        (last_run.server_name, name),
+    last_and_next_values = (
+        (last_run.server_name, server_name),
         (last_run.cluster_name, cluster_name),
         (last_run.system_account, configured_system_account(config)),
         (last_run.store, node.store.where),
     )
-    return any(then and now and then != now for then, now in then_and_now)
+    # an empty value is unknown, and does not count as a change
+    return any(last and upcoming and last != upcoming for last, upcoming in last_and_next_values)
 
 
 def changed_in_place(steps: Iterable[AnyStep]) -> frozenset[str]:
-    """Return the nodes whose name or store some steps change, and that then start with their own streams.
+    """Return the nodes whose name, system account or store some steps change, and that keep their own streams.
 
-    A node whose whole store is put aside or copied from another node starts with no last copy.
+    A node is omitted if its whole store is moved aside or replaced by that of another node. It then starts with no
+    stream that only it has.
     """
-    changed: set[str | None] = set()
-    replaced: set[str | None] = set()
+    changed_nodes: set[str | None] = set()
+    nodes_with_replaced_store: set[str | None] = set()
     for step in steps:
         match step:
             case CopyFiles(path=str(path)) if path.endswith("/jetstream") and step.to != step.node:
-                replaced.add(step.to)
+                nodes_with_replaced_store.add(step.to)
             case MoveAside() if step.path.endswith("/jetstream"):
-                replaced.add(step.node)
+                nodes_with_replaced_store.add(step.node)
             case Move() if "jetstream" in step.path.split("/"):
-                changed.add(step.node)
+                changed_nodes.add(step.node)
             case MoveTorn() | Edit(change=SettingChange(key="server_name" | "system_account")):
-                changed.add(step.node)
-    return frozenset(name for name in changed - replaced if name)
+                changed_nodes.add(step.node)
+    return frozenset(name for name in changed_nodes - nodes_with_replaced_store if name)
 
 
 def assigned_streams(cluster: Cluster) -> set[StreamKey]:
@@ -113,12 +119,12 @@ def without_known_assignment(cluster: Cluster, node: Node) -> frozenset[StreamKe
     If no log was read, they are the streams on its disk that its server does not serve.
     """
     if meta_logs(cluster):
-        known = assigned_streams(cluster)
+        assigned = assigned_streams(cluster)
     elif isinstance(node.jetstream, Seen) and node.jetstream.lacking is None:
-        known = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
+        assigned = {StreamKey(state.account, state.config.name) for state in reported_streams(node)}
     else:
         return None
-    return frozenset(key for key in stream_directories(node) - known if key.name and _may_load(cluster, node, key))
+    return frozenset(key for key in stream_directories(node) - assigned if key.name and _may_load(cluster, node, key))
 
 
 def _may_load(cluster: Cluster, node: Node, key: StreamKey) -> bool:
@@ -133,9 +139,10 @@ def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collect
 
     The group identifies a stream. Its name does not, because a client can have created it again.
     """
-    running = {node.name for node in others if node.is_up}
-    logs_of_running = sorted((meta for node, meta in meta_logs(cluster) if node.is_up), key=lambda meta: meta.index)
-    assignments = assignments_in(*logs_of_running)
+    running_names = {node.name for node in others if node.is_up}
+    logs_of_running_nodes = [meta for node, meta in meta_logs(cluster) if node.is_up]
+    # the newest log comes last, so that its assignments win
+    assignments = assignments_in(*sorted(logs_of_running_nodes, key=lambda meta: meta.index))
     streams = set()
     for stream in cluster.streams:
         key = StreamKey(stream.account, stream.name)
@@ -143,14 +150,21 @@ def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collect
             group = stream.state.raft_group
         else:
             group = assignments[key].raft_group if key in assignments else ""
-        holders = (stream.listed_by | stream.assigned) & running
-        if group in raft_groups and 1 < stream.config.num_replicas < 2 * len(holders):
+        replicas = stream.config.num_replicas
+        running_replica_nodes = (stream.listed_by | stream.assigned) & running_names
+        has_running_majority = 2 * len(running_replica_nodes) > replicas
+        if group in raft_groups and replicas > 1 and has_running_majority:
             streams.add(key)
     return streams
 
 
 def has_begun_sweep(cluster: Cluster, node: Node) -> bool:
-    """Tell whether the timer runs after which a started server deletes unknown streams: it has a meta leader."""
+    """Tell whether a started server has a meta leader. That starts the timer of its orphan cleanup.
+
+    The cleanup deletes the streams that have no assignment. If the server does not report its meta leader, the
+    quorum
+    and its disk decide.
+    """
     if not node.is_up:
         return False
     if meta_view(node) is not None:

@@ -1,4 +1,7 @@
-"""Remedies after which Kubernetes replaces running pods. It does not ask the gate, and waits only for their probes."""
+"""Remedies after which Kubernetes replaces running pods.
+
+Kubernetes does not ask the gate, and waits only for the probes of the pods.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from symphony_doctor.model.steps import Run
 from symphony_doctor.model.words import first_few, join_names
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
 
-_MAX_NAMED: Final = 3
+_MAX_NAMED_ITEMS: Final = 3
 _STARTS: Final = frozenset({Operation.START, Operation.RESTART})
 
 
@@ -41,32 +44,32 @@ def awaiting_rollout(cluster: Cluster, repaired: Collection[str]) -> list[str]:
 def rollout_after_start(cluster: Cluster, name: str) -> tuple[str, ...]:
     """Return the statements about the stalled rollout that continues after the start of a node; none without one."""
     awaiting = awaiting_rollout(cluster, (name,))
-    return (_continuation(awaiting), *_losses(cluster, awaiting)) if awaiting else ()
+    return (_describe_continuation(awaiting), *_describe_losses(cluster, awaiting)) if awaiting else ()
 
 
 def with_rollout_after_starts(remedy: Remedy, cluster: Cluster) -> Remedy:
     """Return a remedy with the costs of the stalled rollout that continues once it has started its nodes."""
     started = [step.node for step in remedy.procedure if step.node and step.operation in _STARTS]
     awaiting = awaiting_rollout(cluster, started)
-    return _with_costs(remedy, cluster, awaiting, _continuation(awaiting)) if awaiting else remedy
+    return _with_costs(remedy, cluster, awaiting, _describe_continuation(awaiting)) if awaiting else remedy
 
 
 def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
-    """Return the remedy for a shared file, for the case that a rollout continues once that file is right.
+    """Return a ``remedy`` that corrects a file of all pods, adapted to a stalled rollout that would then continue.
 
-    A rollout that only restarts the pods is taken back first, so that `fix` restarts them behind the gate. Any other
-    rollout is left to the operator, and the remedy names its costs.
+    A rollout that only restarts the pods is undone first, so that `fix` restarts them behind the gate. Any other
+    rollout is left to the operator, and the remedy names its costs. Without such a rollout, the remedy is unchanged.
     """
     stateful_set = stateful_set_of(cluster)
     awaiting = awaiting_rollout(cluster, [node.name for node in cluster.nodes])
     if not awaiting or stateful_set is None or stateful_set.rollout is None:
         return remedy
-    # the way back would restart the running pods that the rollout has reached
+    # undoing the rollout would restart the running pods that it has reached already
     has_reached_running = any(
         node.is_up and isinstance(node.pod, Seen) and not node.pod.value.is_outdated for node in cluster.nodes
     )
     if stateful_set.rollout.changed_fields or has_reached_running:
-        return _with_costs(remedy, cluster, awaiting, _continuation(awaiting))
+        return _with_costs(remedy, cluster, awaiting, _describe_continuation(awaiting))
     revision = f"--to-revision={stateful_set.rollout.former_revision}"
     undo = Run(
         ("kubectl", "-n", stateful_set.namespace, "rollout", "undo", f"statefulset/{stateful_set.name}", revision),
@@ -75,23 +78,23 @@ def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
     return replace(remedy, commands=(undo, *remedy.commands))
 
 
-def _continuation(awaiting: Collection[str]) -> str:
+def _describe_continuation(awaiting: Collection[str]) -> str:
     return f"The stalled rollout of the StatefulSet then restarts {join_names(awaiting)}, without a safety check"
 
 
 def _with_costs(remedy: Remedy, cluster: Cluster, restarted: Collection[str], announcement: str) -> Remedy:
     """Add to the costs of a remedy the ``announcement`` of a rollout, and what the ``restarted`` nodes can lose."""
-    costs = dict.fromkeys((*remedy.costs, announcement, *_losses(cluster, restarted)))
+    costs = dict.fromkeys((*remedy.costs, announcement, *_describe_losses(cluster, restarted)))
     is_destructive = remedy.risk is Risk.DESTRUCTIVE or bool(_only_copies(cluster, restarted))
     return replace(remedy, risk=Risk.DESTRUCTIVE if is_destructive else Risk.DISRUPTIVE, costs=tuple(costs))
 
 
-def _losses(cluster: Cluster, restarted: Collection[str]) -> Iterator[str]:
+def _describe_losses(cluster: Cluster, restarted: Collection[str]) -> Iterator[str]:
     """Yield a statement for each kind of data that a rollout over the ``restarted`` nodes can lose."""
     if lost := _only_copies(cluster, restarted):
-        yield f"This can lose {first_few(lost, _MAX_NAMED)}"
+        yield f"This can lose {first_few(lost, _MAX_NAMED_ITEMS)}"
     if in_memory := _replicated_in_memory(cluster):
-        yield f"Streams in memory can lose data if they catch up slowly: {first_few(in_memory, _MAX_NAMED)}"
+        yield f"Streams in memory can lose data if they catch up slowly: {first_few(in_memory, _MAX_NAMED_ITEMS)}"
 
 
 def _only_copies(cluster: Cluster, restarted: Collection[str]) -> list[str]:

@@ -292,7 +292,10 @@ def _lacks_jetstream(node: Node) -> bool:
 
 
 def _node_room(node: Node) -> NodeRoom:
-    """Return the limits and the usage of a node, as far as its server and its disk show them."""
+    """Return the limits and the usage of a node, as far as its server and its disk show them.
+
+    Without a report of the server, its storage limits and its tags are ``None``, for unknown.
+    """
     server = node.server.value if isinstance(node.server, Seen) else None
     state = node.jetstream.value if isinstance(node.jetstream, Seen) else None
     disk = node.store.value.disk if isinstance(node.store, Seen) else None

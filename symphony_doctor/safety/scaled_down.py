@@ -1,4 +1,4 @@
-"""The nodes and peers whose pods a StatefulSet no longer asks for, and the words for a scaling."""
+"""The nodes and peers whose pods a StatefulSet no longer asks for, and the commands that scale it."""
 
 from __future__ import annotations
 
@@ -50,29 +50,35 @@ def meta_peers(cluster: Cluster) -> frozenset[str]:
 
 
 def dropped_pods(cluster: Cluster) -> tuple[DroppedPod, ...]:
-    """Return the pods that a scaling down has taken from the cluster, with the lowest ordinal first."""
+    """Return the pods that a scaling down has taken from the cluster, with the lowest ordinal first.
+
+    Such a pod has an ordinal beyond ``spec.replicas``. It is either a node that is down, or a peer of the meta group
+    that no route names any more. Without a StatefulSet, there are none.
+    """
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None:
         return ()
     nodes_by_pod = {pod_name_of(cluster, node): node for node in cluster.nodes}
     peers = meta_peers(cluster) or stored_peers(cluster)
-    known_peers = peers.intersection(map(peer_id, _possible_server_names(cluster)))
-    has_unknown_peer = quorum_of(cluster).size > len(known_peers)
+    peers_with_node = peers.intersection(map(peer_id, _possible_server_names(cluster)))
+    peers_without_node = peers - peers_with_node
+    has_unknown_peer = quorum_of(cluster).size > len(peers_with_node)
 
     dropped = []
     first_dropped = stateful_set.first_ordinal + stateful_set.replicas
     for ordinal in range(first_dropped, first_dropped + _MAX_SEARCHED_ORDINALS):
-        name = f"{stateful_set.name}-{ordinal}"
-        node = nodes_by_pod.get(name)
+        pod_name = f"{stateful_set.name}-{ordinal}"
+        node = nodes_by_pod.get(pod_name)
         if node is None:
             # a chart can derive the routes from spec.replicas. With gateways, the peer can be of another cluster
-            if peer_id(name) in peers - known_peers and not has_gateways(cluster):
-                dropped.append(DroppedPod(name, ordinal, server=name, node="", is_peer=True))
+            if peer_id(pod_name) in peers_without_node and not has_gateways(cluster):
+                dropped.append(DroppedPod(pod_name, ordinal, server=pod_name, node="", is_peer=True))
         elif node.is_down:
             has_server_name = isinstance(node.server_name, Seen)
-            server = node.peer_name if has_server_name else name
+            server = node.peer_name if has_server_name else pod_name
             may_be_peer = not peers or (has_unknown_peer and not has_server_name)
-            dropped.append(DroppedPod(name, ordinal, server, node.name, peer_id(server) in peers or may_be_peer))
+            is_peer = peer_id(server) in peers or may_be_peer
+            dropped.append(DroppedPod(pod_name, ordinal, server, node.name, is_peer))
     return tuple(dropped)
 
 

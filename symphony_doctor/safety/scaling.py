@@ -29,7 +29,7 @@ def is_staged(version: str) -> bool:
 def needs_pins(version: str) -> bool:
     """Tell whether a server version needs separate requests to scale the consumers of a stream.
 
-    They are then pinned to their one replica while the stream is scaled, and get more afterwards.
+    The consumers are then limited to their one replica while the stream is scaled, and get more afterwards.
     """
     return version in UNGUARDED_CONSUMERS
 
@@ -45,7 +45,7 @@ def needs_second_update(version: str, had: int, wanted: int) -> bool:
 
 
 def needs_hold(config: Mapping[str, Any], version: str) -> bool:
-    """Tell whether an interest stream must be held at limits retention while it is scaled.
+    """Tell whether an interest stream must have limits retention while it is scaled.
 
     Otherwise its new replicas would drop the messages that arrive before they have the consumers.
     """
@@ -87,8 +87,8 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
     """
     if is_single_by_rule(config):
         return ONLY_ONE_REPLICA
-    # acknowledgements remove its messages, or all of them are gone already
-    drops_messages = config.get("retention", "limits") != "limits" or (state["last_seq"] and not state["messages"])
+    acks_remove_messages = config.get("retention", "limits") != "limits"
+    drops_messages = acks_remove_messages or _is_drained(state)
     if config.get("sources") and drops_messages and version not in SOURCE_POSITIONS:
         return (
             "before nats-server 2.15, a new leader finds its position in a source by its messages, "
@@ -97,13 +97,18 @@ def obstacle(config: Mapping[str, Any], state: Mapping[str, Any], version: str) 
     return hold_obstacle(config, state) if needs_hold(config, version) else ""
 
 
+def _is_drained(state: Mapping[str, Any]) -> bool:
+    """Tell whether a stream has had messages, but has none now. ``state`` has the keys of STREAM.INFO."""
+    return bool(state["last_seq"]) and not state["messages"]
+
+
 def hold_obstacle(config: Mapping[str, Any], state: Mapping[str, Any]) -> str:
     """Return why an interest stream must not have limits retention for a while; empty if it may.
 
     It then grows, and can discard old messages at a limit. ``config`` and ``state`` have the keys of STREAM.INFO.
     """
     if config.get("discard") == "new":
-        return ""
+        return ""  # at a limit, the stream rejects new messages and keeps the old ones
     for limit, usage_key in (("max_msgs", "messages"), ("max_bytes", "bytes")):
         threshold = config.get(limit, -1) * _NEARLY_FULL_FRACTION
         if 0 < threshold < state[usage_key]:

@@ -27,20 +27,21 @@ UNKNOWN_SECOND_COPIES: Final = Missing.of(
 def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...] | Missing:
     """Return the unreplicated streams that a node has, or may have, under a server name that another node has too.
 
-    Mirrors do not count, because they accept no writes. Without the assignments, the result is ``Missing``, unless the
-    streams of the nodes exclude a second copy.
+    Both servers take such a stream for their own, so each has a copy with other messages. Mirrors do not count, because
+    they accept no writes. Without the assignments, the result is ``Missing``, unless the streams of the nodes exclude
+    a second copy.
     """
-    name = last_server_name(node)
-    namesakes = [other for other in cluster.nodes if other.name != node.name and other.peer_name == name]
-    if not namesakes:
+    server_name = last_server_name(node)
+    same_name_nodes = [other for other in cluster.nodes if other.name != node.name and other.peer_name == server_name]
+    if not same_name_nodes:
         return ()
     if assignments is None:
-        is_possible = _may_have_unreplicated_stream(node) and any(map(_may_have_unreplicated_stream, namesakes))
+        is_possible = _may_have_unreplicated_stream(node) and any(map(_may_have_unreplicated_stream, same_name_nodes))
         return UNKNOWN_SECOND_COPIES if is_possible else ()
     streams = set()
     for key, assignment in assignments.items():
         stores_writes = assignment.storage == "file" and not assignment.is_mirror
-        if stores_writes and assignment.peers == (peer_id(name),):
+        if stores_writes and assignment.peers == (peer_id(server_name),):
             streams.add(key)
     if are_stored_streams_known(node):
         streams &= held_streams(node)

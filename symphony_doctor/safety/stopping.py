@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -29,6 +30,8 @@ from symphony_doctor.safety.only_copies import Holdings, OnlyCopy, PlacedConsume
 from symphony_doctor.safety.prediction import Loss, PossibleLoss, Prediction
 from symphony_doctor.safety.rejoining import route_certificate_doubt, route_certificate_flaw
 from symphony_doctor.safety.unit_faults import unit_obstacle
+
+_NODES_IN_PAIR: Final = 2
 
 
 class StoppedStream(Struct, frozen=True):
@@ -138,8 +141,7 @@ class Stopping(Struct, frozen=True):
 def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False) -> Stopping:
     """Predict how stopping the named nodes now affects the quorum, the streams, the consumers and their next start.
 
-    With ``is_preview``, a replica counts as current if its leader reports that and only a second sample could refute
-    it.
+    Set ``is_preview`` for a plan: it trusts a leader's report that a replica is current, without a second sample.
     """
     nodes = tuple(dict.fromkeys(names))
     prediction = Prediction(cluster)
@@ -152,23 +154,27 @@ def stopping(cluster: Cluster, names: Iterable[str], *, is_preview: bool = False
     stopping_peers = {prediction.peer(node.name) for node in running_targets}
     quorum = quorum_of(cluster)
     certainly_up, possibly_up = _peers_left(cluster, quorum, nodes)
+    depends_on_unknown_peers = certainly_up < quorum.needed <= possibly_up
+    weak_consumers = sorted(_consumers_lacking_replica(cluster, stream_effects.staying))
+    distinct_doubts = dict.fromkeys(_doubts(cluster, running_targets, stream_effects, risks))
+    # holdings.consumers have one or two replicas, so the stop of any one ends their quorum
+    stopped_consumers = [consumer for consumer in holdings.consumers if consumer.peers & stopping_peers]
+    has_one_sample = isinstance(cluster.earlier, Missing)
     effects = Stopping(
         nodes=nodes,
         peers_left=certainly_up,
         peers_needed=quorum.needed,
         remote_peers=len(quorum.remote),
-        # the quorum depends on peers whose state is unknown
-        is_blind=certainly_up < quorum.needed <= possibly_up,
+        is_blind=depends_on_unknown_peers,
         unavailable=tuple(stream_effects.unavailable),
         weakened=stream_effects.weakened,
         mirrors=stream_effects.mirrors,
-        consumers=tuple(sorted(_weak_consumers(cluster, stream_effects.staying))),
+        consumers=tuple(weak_consumers),
         dangers=tuple(risk for risk in risks if isinstance(risk, Loss)),
-        unknown=tuple(dict.fromkeys(_doubts(cluster, running_targets, stream_effects, risks))),
+        unknown=tuple(distinct_doubts),
         lost=tuple(risk for risk in risks if isinstance(risk, OnlyCopy)),
-        # holdings.consumers have one or two replicas, so the stop of any one ends their quorum
-        stopped_consumers=tuple(consumer for consumer in holdings.consumers if consumer.peers & stopping_peers),
-        needs_second_sample=stream_effects.may_catch_up and isinstance(cluster.earlier, Missing),
+        stopped_consumers=tuple(stopped_consumers),
+        needs_second_sample=stream_effects.may_catch_up and has_one_sample,
     )
     return _with_next_start(effects, cluster, running_targets)
 
@@ -191,31 +197,45 @@ def _peers_left(cluster: Cluster, quorum: Quorum, nodes: tuple[str, ...]) -> tup
 
 
 def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -> Stopping:
-    """Return the ``effects`` of a stop, completed with the state of its nodes and the obstacles to their next start.
+    """Return the ``effects`` of a stop, completed with the state of its nodes and the reasons why they may not return.
 
-    ``running`` are those of the nodes to stop that are not down yet. Only they are checked for an unusable
-    configuration, data that another user owns, a refused certificate, and a volume that is not persistent.
+    ``running`` are those of the nodes to stop that are not down yet. Most reasons are looked for only on them.
     """
-    named = [node for node in cluster.nodes if node.name in effects.nodes]
-    certificate_flaws = [(node.name, route_certificate_flaw(cluster, node)) for node in running]
+    targets = [node for node in cluster.nodes if node.name in effects.nodes]
     failing_pod = pod_failing_in_rollout(cluster)
-    updated_by_restart = [node.name for node in named if runs_with_former_template(node)]
+    # a new pod gets the template of the rollout, with which ``failing_pod`` does not run
+    with_former_template = [node.name for node in targets if runs_with_former_template(node)]
+    failing_template = tuple((name, failing_pod) for name in with_former_template if failing_pod)
+    unit_faults = _reasons_by_node(cluster, running, unit_obstacle)
+    is_whole_pair = len(cluster.nodes) == _NODES_IN_PAIR and not any(node.is_down for node in cluster.nodes)
     return replace(
         effects,
-        down=tuple(node.name for node in named if node.is_down),
-        loading=tuple(node.name for node in named if node.loading),
+        down=tuple(node.name for node in targets if node.is_down),
+        loading=tuple(node.name for node in targets if node.loading),
         unstartable=tuple(node.name for node in running if cannot_start(node) or refused_system_account(node)),
         denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
-        wrong_units=tuple(filter(None, (unit_obstacle(cluster, node) for node in running))),
-        is_whole_pair=[node.is_down for node in cluster.nodes] == [False, False],
-        awaited_pods=tuple((node.name, pod) for node in running if (pod := pod_awaited_before(cluster, node.name))),
-        failing_template=tuple((name, failing_pod) for name in updated_by_restart if failing_pod),
-        without_routes=tuple((node.name, why) for node in running if (why := why_no_route_resolves(cluster, node))),
+        wrong_units=tuple(fault for _, fault in unit_faults),
+        is_whole_pair=is_whole_pair,
+        awaited_pods=_reasons_by_node(cluster, running, _awaited_pod),
+        failing_template=failing_template,
+        without_routes=_reasons_by_node(cluster, running, why_no_route_resolves),
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
-        older_copies=tuple(_older_copies(cluster, running)),
-        refused=tuple((name, flaw) for name, flaw in certificate_flaws if flaw),
+        older_copies=tuple(_older_replicas(cluster, running)),
+        refused=_reasons_by_node(cluster, running, route_certificate_flaw),
         volatile=tuple(node.name for node in running if loses_data(node)),
     )
+
+
+def _reasons_by_node(
+    cluster: Cluster, nodes: list[Node], reason_of: Callable[[Cluster, Node], str]
+) -> tuple[tuple[str, str], ...]:
+    """Return the name of each node for which ``reason_of`` returns a text, with that text."""
+    reasons = [(node.name, reason_of(cluster, node)) for node in nodes]
+    return tuple((name, reason) for name, reason in reasons if reason)
+
+
+def _awaited_pod(cluster: Cluster, node: Node) -> str:
+    return pod_awaited_before(cluster, node.name)
 
 
 def shared_stores(cluster: Cluster, names: Iterable[str]) -> Iterator[tuple[str, str]]:
@@ -225,11 +245,12 @@ def shared_stores(cluster: Cluster, names: Iterable[str]) -> Iterator[tuple[str,
             yield node.name, others[0].name
 
 
-def _older_copies(cluster: Cluster, nodes: list[Node]) -> Iterator[tuple[str, str]]:
+def _older_replicas(cluster: Cluster, nodes: list[Node]) -> Iterator[tuple[str, str]]:
+    """Yield a node's name and a stream for each unloaded replica on ``nodes`` that is older than one elsewhere."""
     names_by_stream = unloaded_copies(nodes)
-    for (account, stream), newest in reloadable_copies(cluster).items():
+    for (account, stream), nodes_with_newest in reloadable_copies(cluster).items():
         for name in names_by_stream.get((account, stream), ()):
-            if newest and name not in newest:
+            if nodes_with_newest and name not in nodes_with_newest:
                 yield name, stream
 
 
@@ -287,12 +308,12 @@ class _StreamEffects:
         for stream in cluster.streams:
             group = holdings.sync.group(stream, self._stopping)
             if group is not None:
-                self._add_group(stream, group, is_preview=is_preview)
+                self._add_stream_with_leader(stream, group, is_preview=is_preview)
             elif stream.assigned:
                 # no leader reports the replicas, so assume the best case, in which all are in sync
                 self._add(stream, remaining=len(stream.assigned.difference(nodes)), size=stream.config.num_replicas)
 
-    def _add_group(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
+    def _add_stream_with_leader(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
         """Record how the stop affects a stream whose leader reports its replicas, the ``group``.
 
         A doubtful replica was behind in the only sample, although its leader reports it as current. It counts toward
@@ -339,17 +360,17 @@ class _StreamEffects:
             return
         self.mirrors += 1
         if refill is Refill.UNKNOWN:
-            stopping_holders = (stream.listed_by | stream.assigned).intersection(self.nodes)
-            if stopping_holders:
-                self.possible_losses.append(unknown_origin(stream, min(stopping_holders)))
+            stopping_replica_nodes = (stream.listed_by | stream.assigned).intersection(self.nodes)
+            if stopping_replica_nodes:
+                self.possible_losses.append(unknown_origin(stream, min(stopping_replica_nodes)))
 
 
-def _is_listed(cluster: Cluster) -> bool:
+def _has_listed_streams(cluster: Cluster) -> bool:
     """Tell whether the meta leader has listed the streams of an account, so that the meta group is known to work."""
     return any(isinstance(listing.streams, Seen) for listing in cluster.listings)
 
 
-def _weak_consumers(cluster: Cluster, staying: set[str]) -> Iterator[str]:
+def _consumers_lacking_replica(cluster: Cluster, staying: set[str]) -> Iterator[str]:
     """Yield the consumers that have an unreachable replica on a server other than those that would stop.
 
     Each is named ``STREAM > NAME``. ``staying`` are the names of the servers that stay up.
@@ -367,7 +388,7 @@ def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[
     ``names``, matter, without mirrors. Otherwise each server that does not report and each leaderless stream does.
     """
     has_read_meta_log = any(access.means is Means.META_LOG for access in cluster.access)
-    if has_read_meta_log and _is_listed(cluster):
+    if has_read_meta_log and _has_listed_streams(cluster):
         # the log names all streams, but the state of their replicas needs the credentials of their accounts
         on_nodes = [stream for stream in cluster.streams if not stream.assigned.isdisjoint(names)]
         unreported = [stream for stream in on_nodes if not stream.by_leader and stream.config.mirror is None]
@@ -378,16 +399,24 @@ def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):
             yield node.name, node.jetstream.why
-    # the streams of a deleted account get a leader only through restarts, so they must not block one
-    deleted = frozenset(deleted_accounts(cluster))
-    served = [stream for stream in cluster.streams if stream.account not in deleted]
+    yield from _doubts_about_leaderless_streams(cluster, names)
+
+
+def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    """Yield a node's name, or an empty one, and a reason if streams without a leader put a stop of ``names`` in doubt.
+
+    Two kinds of streams get a leader only through restarts, so they must not block one: those of a deleted account,
+    and those that their servers have failed to load. The latter cast doubt only on a node without the newest replica.
+    """
+    deleted_account_keys = frozenset(deleted_accounts(cluster))
+    served = [stream for stream in cluster.streams if stream.account not in deleted_account_keys]
     leaderless = [stream for stream in served if stream.state is None or not stream.by_leader]
-    # the same holds for a stream that its servers have failed to load
-    reloadable = reloadable_copies(cluster)
-    unloaded = [stream for stream in leaderless if (stream.account, stream.name) in reloadable]
+    nodes_with_newest = reloadable_copies(cluster)
+    unloaded = [stream for stream in leaderless if (stream.account, stream.name) in nodes_with_newest]
     for stream in unloaded:
-        holders = stream.directories | stream.listed_by
-        for name in sorted(holders.intersection(names) - reloadable[stream.account, stream.name]):
+        replica_nodes = stream.directories | stream.listed_by
+        stopping_without_newest = replica_nodes.intersection(names) - nodes_with_newest[stream.account, stream.name]
+        for name in sorted(stopping_without_newest):
             yield name, f"whether the newest copy of {stream.name} would lead after its start"
     if len(leaderless) > len(unloaded):
         yield "", f"no server leads {len(leaderless)} of {len(cluster.streams)} streams"

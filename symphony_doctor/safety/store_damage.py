@@ -91,15 +91,15 @@ class StoreDamages:
         damage = self._torn_parts(node)
         if not damage.exists:
             return damage
-        if obstacle := self.replication_obstacle(node):
-            return replace(damage, obstacle=obstacle)
+        if refusal := self.replication_obstacle(node):
+            return replace(damage, obstacle=refusal)
         if single_streams := self.single_streams(node):
             return replace(damage, obstacle=f"{node.name} has the only copy of {single_streams[0].name}")
         return damage
 
     def replication_obstacle(self, node: Node) -> str:
         """Return the first reason why peers cannot refill a node's meta group and replicated streams; else empty."""
-        return next(self._obstacles(node, self._torn_parts(node)), "")
+        return next(self._reasons_against_refill(node, self._torn_parts(node)), "")
 
     def single_streams(self, node: Node) -> list[StreamKey]:
         """Return the streams with one replica whose files a node lacks, except mirrors: their origin refills them."""
@@ -131,10 +131,11 @@ class StoreDamages:
         """
         path = _inspected_store(node)
         if not path.endswith("/jetstream"):
+            return ""  # no store was read
+        is_member = self._system_account is not None and not self._is_outside_meta_group(node)
+        if not is_member or not will_be_clustered(node, self._cluster):
             return ""
-        if self._system_account is None or self._is_outside_meta_group(node):
-            return ""
-        if not will_be_clustered(node, self._cluster) or runs_with_other_store(node):
+        if runs_with_other_store(node):
             return ""
         has_data_in_other_store = bool(unused_stores(node)) and not stream_directories(node)
         if has_data_in_other_store and not has_vanished_store(node):
@@ -157,7 +158,7 @@ class StoreDamages:
         """
         directories = node.stream_directories
         if isinstance(directories, Missing) and not directories.is_absence:
-            return
+            return  # the disk was not read
         layout = _layout(node)
         with_messages = stream_directories(node) - self._without_blocks(node)
         for key, raft_group in self._expected_streams(node):
@@ -201,7 +202,7 @@ class StoreDamages:
             return frozenset()
         return frozenset(StreamKey(account, name) for account, name in layout.without_blocks)
 
-    def _obstacles(self, node: Node, damage: StoreDamage) -> Iterator[str]:
+    def _reasons_against_refill(self, node: Node, damage: StoreDamage) -> Iterator[str]:
         """Yield each reason why the other nodes cannot refill the meta group or a replicated stream of a node.
 
         The streams of all running nodes must be known. A damaged meta group state needs a majority of other nodes with
@@ -222,10 +223,10 @@ class StoreDamages:
             stream = self._cluster.stream(torn.key.account, torn.key.name)
             if stream is None:
                 continue
-            if obstacle := self._stream_obstacle(node, stream, torn):
-                yield obstacle
+            if reason := self._reason_against_stream_refill(node, stream, torn):
+                yield reason
 
-    def _stream_obstacle(self, node: Node, stream: Stream, torn: TornStream) -> str:
+    def _reason_against_stream_refill(self, node: Node, stream: Stream, torn: TornStream) -> str:
         """Return why the other replicas cannot refill a node's copy of a stream; empty if they can, or none exist.
 
         ``torn`` describes the damaged copy. Enough other running nodes must have intact files, and one of them must be
@@ -238,15 +239,15 @@ class StoreDamages:
             return f"the Raft group of {stream.name} is unknown"
         if retention.setting(stream.config, "retention") == "interest" and not torn.has_messages:
             return f"a new replica of the interest stream {stream.name} would drop messages"
-        holders = {
+        intact_replica_nodes = {
             name for name, keys in self._intact_streams_by_node.items() if name != node.name and torn.key in keys
         }
         # a quorum, or the other one of two replicas
         needed = min(replicas // 2 + 1, replicas - 1)
-        if len(holders) < needed:
+        if len(intact_replica_nodes) < needed:
             return f"too few other nodes are up with a whole copy of {stream.name}"
         peers_in_sync = self._prediction.copies.get(torn.key)
-        if peers_in_sync is not None and peers_in_sync.isdisjoint(map(self._prediction.peer, holders)):
+        if peers_in_sync is not None and peers_in_sync.isdisjoint(map(self._prediction.peer, intact_replica_nodes)):
             return f"no other replica of {stream.name} is in sync"
         return ""
 

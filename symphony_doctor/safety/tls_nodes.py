@@ -22,8 +22,8 @@ def tls_nodes(cluster: Cluster) -> dict[str, TlsNode]:
 def tls_repair_of(cluster: Cluster, node: Node) -> TlsRepair:
     """Return the repair of the files that the present tls block of a node names."""
     peers = tls_nodes(cluster)
-    own = peers.pop(node.name, None)
-    return TlsRepair({}) if own is None else tls_repair(own, list(peers.values()), cluster.observed_at)
+    tls_node = peers.pop(node.name, None)
+    return TlsRepair({}) if tls_node is None else tls_repair(tls_node, list(peers.values()), cluster.observed_at)
 
 
 def is_trusted_by_no_node(cluster: Cluster, node: TlsNode) -> bool:
@@ -35,9 +35,9 @@ def is_trusted_by_no_node(cluster: Cluster, node: TlsNode) -> bool:
 def with_wrong_name(cluster: Cluster) -> dict[str, TlsNode]:
     """Return by name the nodes whose certificate file is not valid for the host of their route."""
     nodes = tls_nodes(cluster)
-    wrong = {name: node for name, node in nodes.items() if has_wrong_name(node, list(nodes.values()))}
-    misspelled = _misspelled_hosts(cluster) if wrong else set()
-    return {name: node for name, node in wrong.items() if node.host not in misspelled}
+    misnamed_nodes = {name: node for name, node in nodes.items() if has_wrong_name(node, list(nodes.values()))}
+    misspelled = _misspelled_hosts(cluster) if misnamed_nodes else set()
+    return {name: node for name, node in misnamed_nodes.items() if node.host not in misspelled}
 
 
 def _misspelled_hosts(cluster: Cluster) -> set[str]:

@@ -13,7 +13,7 @@ from symphony_doctor.model.names import is_address
 from symphony_doctor.model.tls_files import AUTHORITY, CERTIFICATE, KEY, Condition, TlsFile, TlsNode
 from symphony_doctor.model.words import join_names
 
-_ADDRESSES_OF_ONE_HOST: Final = 2
+_MAX_ADDRESSES_OF_ONE_HOST: Final = 2
 
 
 class TlsRepair(Struct, frozen=True):
@@ -32,21 +32,28 @@ class TlsRepair(Struct, frozen=True):
 
 
 def tls_repair(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsRepair:
-    """Return the repair of a node's TLS files. It is empty if they have no known flaw."""
+    """Return how to repair a node's TLS files: the node to copy each file from, or else the tasks for a person.
+
+    A bad certificate and its key come from a peer that shares them with this node. A lost or wrong CA file comes from
+    a peer too. The repair is empty if the files have no known flaw.
+    """
     files = node.files
-    sources = {setting: node.name for setting, file in files.by_setting.items() if file.is_denied}
-    if flaw := _pair_flaw(node, peers, now):
-        source = _sharing_peer(node, peers, now)
+    # a file that only has the wrong owner is copied from the node itself
+    source_by_setting = {setting: node.name for setting, file in files.by_setting.items() if file.is_denied}
+    if flaw := _certificate_or_key_flaw(node, peers, now):
+        source = _peer_with_shared_certificate(node, peers, now)
         if source is None:
             return TlsRepair({}, _certificate_tasks(node, peers, flaw))
-        sources |= {CERTIFICATE: source.name, KEY: source.name}
+        source_by_setting |= {CERTIFICATE: source.name, KEY: source.name}
     if files.authority is not None and (files.authority.is_lost or _rejects_peers(node, peers)):
-        holders = _consistent(peers) or [peer for peer in peers if peer.files.trust.accepts(files.trust)]
-        if not holders:
+        ca_sources = _self_trusting_nodes(peers)
+        if not ca_sources:
+            ca_sources = [peer for peer in peers if peer.files.trust.accepts(files.trust)]
+        if not ca_sources:
             return TlsRepair({}, (f"Install the certificate of your CA on {node.name} as {files.authority.path}",))
         # during a change of the CA, only the longest file accepts all nodes
-        sources[AUTHORITY] = max(holders, key=lambda peer: len(peer.files.trust.accepted)).name
-    return TlsRepair(sources)
+        source_by_setting[AUTHORITY] = max(ca_sources, key=lambda peer: len(peer.files.trust.accepted)).name
+    return TlsRepair(source_by_setting)
 
 
 def has_wrong_name(node: TlsNode, peers: Sequence[TlsNode]) -> bool:
@@ -54,25 +61,25 @@ def has_wrong_name(node: TlsNode, peers: Sequence[TlsNode]) -> bool:
     if not node.files.is_for_routes or not node.host or node.files.content is None:
         return False
     # for a route by IP address, a server also accepts the first host name of its other routes
-    if is_address(node.host) and any(not is_address(peer.host) and _covers(node, peer.host) for peer in peers):
+    if is_address(node.host) and any(not is_address(peer.host) and _is_valid_for(node, peer.host) for peer in peers):
         return False
-    return not _covers(node, node.host) and any(_covers(peer, peer.host) for peer in peers)
+    return not _is_valid_for(node, node.host) and any(_is_valid_for(peer, peer.host) for peer in peers)
 
 
-def _covers(node: TlsNode, host: str) -> bool:
+def _is_valid_for(node: TlsNode, host: str) -> bool:
     return bool(host) and node.files.content is not None and node.files.content.is_valid_for(host)
 
 
-def _pair_flaw(node: TlsNode, peers: Sequence[TlsNode], now: float) -> str:
+def _certificate_or_key_flaw(node: TlsNode, peers: Sequence[TlsNode], now: float) -> str:
     """Return why the certificate and the key of a node must be replaced, as a clause; else an empty string."""
     files = node.files
-    if flaw := _loss(files.certificate, "certificate") or _loss(files.key, "key"):
+    if flaw := _describe_lost_file(files.certificate, "certificate") or _describe_lost_file(files.key, "key"):
         return flaw
     if files.is_mismatched:
         return "its key belongs to another certificate"
     if not files.is_for_routes or files.content is None:
-        return ""
-    if not _is_current(node, now):
+        return ""  # the other flaws matter only for a known certificate that the peers verify
+    if not _is_valid_now(node, now):
         return "it has expired or is not valid yet"
     if has_wrong_name(node, peers):
         return "it is for another host"
@@ -81,65 +88,77 @@ def _pair_flaw(node: TlsNode, peers: Sequence[TlsNode], now: float) -> str:
     return ""
 
 
-def _loss(file: TlsFile, noun: str) -> str:
+def _describe_lost_file(file: TlsFile, noun: str) -> str:
     if not file.is_lost:
         return ""
     return f"its {noun} file is {'missing' if file.condition is Condition.ABSENT else 'damaged'}"
 
 
-def _is_current(node: TlsNode, now: float) -> bool:
+def _is_valid_now(node: TlsNode, now: float) -> bool:
     content = node.files.content
     return content is not None and (content.not_before or 0.0) <= now < content.not_after
 
 
-def _consistent(nodes: Sequence[TlsNode]) -> list[TlsNode]:
+def _self_trusting_nodes(nodes: Sequence[TlsNode]) -> list[TlsNode]:
     """Return the nodes whose CA file accepts their own certificate."""
     return [node for node in nodes if node.files.trust.accepts(node.files.trust)]
 
 
-def _witnesses(node: TlsNode, peers: Sequence[TlsNode]) -> list[RouteTrust]:
-    """Return the trust of the peers that show the CA of the cluster. One does not overrule a consistent node."""
-    witnesses = [peer.files.trust for peer in _consistent(peers)]
-    return [] if len(witnesses) == 1 and _consistent([node]) else witnesses
+def _reference_trusts(node: TlsNode, peers: Sequence[TlsNode]) -> list[RouteTrust]:
+    """Return the certificates and CA files of the peers that show which CA the cluster uses.
+
+    These are the peers whose CA file accepts their own certificate. A single one does not overrule a ``node`` that
+    accepts its own certificate too, so the list is then empty.
+    """
+    references = [peer.files.trust for peer in _self_trusting_nodes(peers)]
+    return [] if len(references) == 1 and _self_trusting_nodes([node]) else references
 
 
 def _is_rejected(node: TlsNode, peers: Sequence[TlsNode]) -> bool:
-    witnesses = _witnesses(node, peers)
-    return bool(witnesses) and not any(witness.accepts(node.files.trust) for witness in witnesses)
+    """Tell whether some peers show the CA of the cluster, and none of them accepts the certificate of a node."""
+    references = _reference_trusts(node, peers)
+    return bool(references) and not any(reference.accepts(node.files.trust) for reference in references)
 
 
 def _rejects_peers(node: TlsNode, peers: Sequence[TlsNode]) -> bool:
+    """Tell whether some peers show the CA of the cluster, and a node's CA file accepts none of their certificates."""
     trust = node.files.trust
-    witnesses = _witnesses(node, peers)
-    return node.files.is_for_routes and bool(trust.accepted and witnesses) and not any(map(trust.accepts, witnesses))
+    references = _reference_trusts(node, peers)
+    return node.files.is_for_routes and bool(trust.accepted and references) and not any(map(trust.accepts, references))
 
 
-def _sharing_peer(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsNode | None:
-    """Return a peer with a working certificate that is valid for the node, and that is not this peer's own."""
-    working = []
+def _peer_with_shared_certificate(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsNode | None:
+    """Return a peer whose certificate and key may be copied to a node; ``None`` if there is none.
+
+    The certificate must work, and be valid for the node's host. It must also be meant for several nodes, and not for
+    that peer alone: another working peer uses it too, or it is the last working one and shows signs of sharing.
+    """
+    working_peers = []
     for peer in peers:
         others = [other for other in (node, *peers) if other is not peer]
-        if _is_current(peer, now) and not _pair_flaw(peer, others, now):
-            working.append(peer)
-    for peer in working:
-        if not _covers(peer, node.host):
+        if _is_valid_now(peer, now) and not _certificate_or_key_flaw(peer, others, now):
+            working_peers.append(peer)
+    for peer in working_peers:
+        if not _is_valid_for(peer, node.host):
             continue
-        if sum(_have_one_certificate(peer, other) for other in working) > 1:
+        # the count includes the peer itself
+        peers_with_certificate = sum(_have_one_certificate(peer, other) for other in working_peers)
+        if peers_with_certificate > 1:
             return peer
-        if len(working) == 1 and _was_shared(peer, node, peers):
+        if len(working_peers) == 1 and _was_shared(peer, node, peers):
             return peer
     return None
 
 
-def _was_shared(last: TlsNode, node: TlsNode, peers: Sequence[TlsNode]) -> bool:
+def _was_shared(last_working: TlsNode, node: TlsNode, peers: Sequence[TlsNode]) -> bool:
     """Tell whether the last working certificate is also on another node, or was issued for several machines."""
-    if any(other is not last and _have_one_certificate(last, other) for other in (node, *peers)):
+    if any(other is not last_working and _have_one_certificate(last_working, other) for other in (node, *peers)):
         return True
-    names = set(last.files.content.names or ()) if last.files.content else set()
-    if last.host in names:
-        return node.host != last.host and node.host in names
+    names = set(last_working.files.content.names or ()) if last_working.files.content else set()
+    if last_working.host in names:
+        return node.host != last_working.host and node.host in names
     # a wildcard alone proves nothing, because each host can have its own certificate for it
-    return sum(map(is_address, names - LOOPBACK_HOSTS)) > _ADDRESSES_OF_ONE_HOST
+    return sum(map(is_address, names - LOOPBACK_HOSTS)) > _MAX_ADDRESSES_OF_ONE_HOST
 
 
 def _have_one_certificate(first: TlsNode, second: TlsNode) -> bool:
@@ -150,29 +169,41 @@ def _have_one_certificate(first: TlsNode, second: TlsNode) -> bool:
 
 
 def _certificate_tasks(node: TlsNode, peers: Sequence[TlsNode], flaw: str) -> tuple[str, ...]:
+    """Return the tasks with which a person issues and installs a certificate for a node. ``flaw`` is the reason.
+
+    If the node has its own certificate path but the key path of a peer, the only task is to correct that path.
+    """
     files = node.files
-    for peer in _consistent(peers):
+    sound_peers = _self_trusting_nodes(peers)
+    for peer in sound_peers:
         # a new key at that path would replace the key of the peer, if they share a host
         if peer.files.key.path == files.key.path and peer.files.certificate.path != files.certificate.path:
             return (f"Set key_file in nats.config on {node.name} to its own key: this path is that of {peer.name}",)
-    is_new = files.certificate.condition is files.key.condition is Condition.ABSENT
-    task = f"Issue a certificate for {node.name}" if is_new else f"Reissue the certificate of {node.name}: {flaw}"
+    are_both_absent = files.certificate.condition is Condition.ABSENT and files.key.condition is Condition.ABSENT
+    if are_both_absent:
+        issue_task = f"Issue a certificate for {node.name}"
+    else:
+        issue_task = f"Reissue the certificate of {node.name}: {flaw}"
     names = join_names(needed_names(node, peers)) or "the host of its route"
-    issuers = [peer.files.content.issuer for peer in _consistent(peers) if peer.files.content]
-    issuer = f", and have it signed by {issuers[0]}" if issuers else ""
+    issuers = [peer.files.content.issuer for peer in sound_peers if peer.files.content]
+    signed_by = f", and have it signed by {issuers[0]}" if issuers else ""
     return (
-        task,
-        f"Make it valid for {names} as server and client{issuer}",
+        issue_task,
+        f"Make it valid for {names} as server and client{signed_by}",
         f"Install it on {node.name} as {files.certificate.path}, and its key as {files.key.path}",
     )
 
 
 def needed_names(node: TlsNode, peers: Sequence[TlsNode]) -> list[str]:
-    """Return the host of a node's route, with its former names or else the names that all its peers have in common."""
+    """Return the names for which a new certificate of a node must be valid.
+
+    The host of its route comes first. The names in its present certificate follow, unless that is for another host.
+    Otherwise the names follow that the certificates of two or more peers all have.
+    """
     names = [node.host] if node.host else []
-    of_peers = [set(peer.files.content.names or ()) for peer in peers if peer.files.content]
-    if node.files.content is not None and (not node.host or _covers(node, node.host)):
+    names_per_peer = [set(peer.files.content.names or ()) for peer in peers if peer.files.content]
+    if node.files.content is not None and (not node.host or _is_valid_for(node, node.host)):
         names += node.files.content.names or ()
-    elif len(of_peers) > 1:
-        names += sorted(set.intersection(*of_peers))
+    elif len(names_per_peer) > 1:
+        names += sorted(set.intersection(*names_per_peer))
     return list(dict.fromkeys(names))

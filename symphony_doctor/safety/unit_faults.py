@@ -38,7 +38,7 @@ class UnitFault(Struct, frozen=True):
 def unit_faults(cluster: Cluster, node: Node) -> tuple[UnitFault, ...]:
     """Return the mistakes in the unit of a node; none if the unit is unknown."""
     start = unit_start(node)
-    return tuple(_Review(cluster, node, start).faults()) if start is not None else ()
+    return tuple(_UnitReview(cluster, node, start).faults()) if start is not None else ()
 
 
 def unit_obstacle(cluster: Cluster, node: Node) -> str:
@@ -49,21 +49,28 @@ def unit_obstacle(cluster: Cluster, node: Node) -> str:
     return ""
 
 
-class _Review:
-    """A unit with its witnesses: the units of the peers, and the server from before the last edit."""
+class _UnitReview:
+    """Finds the faults of one node's systemd unit, by comparing it with reference units.
+
+    The references are the units of the peers. Without peers, the reference is the way in which the running server
+    was
+    started before the unit was edited.
+    """
 
     def __init__(self, cluster: Cluster, node: Node, start: UnitStart) -> None:
+        """Collect the references for the unit of a node. ``start`` has the unit's next start and the running server."""
         self._cluster = cluster
         self._node = node
         self._start = start
         self._unit = start.declared
         self._config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-        self._peers = [peer for other in cluster.nodes if other is not node and (peer := unit_start(other))]
-        is_former = start.is_edited and start.outside_process is None and node.is_up
-        self._former = start.running if is_former else None
-        self._witnesses: list[Invocation] = [peer.declared for peer in self._peers]
-        if not self._peers and self._former is not None:
-            self._witnesses = [self._former]
+        other_starts = [unit_start(other) for other in cluster.nodes if other is not node]
+        self._peer_starts = [peer_start for peer_start in other_starts if peer_start]
+        runs_from_before_edit = start.is_edited and start.outside_process is None and node.is_up
+        self._start_before_edit = start.running if runs_from_before_edit else None
+        self._reference_units: list[Invocation] = [peer.declared for peer in self._peer_starts]
+        if not self._peer_starts and self._start_before_edit is not None:
+            self._reference_units = [self._start_before_edit]
 
     @property
     def _lacks_config(self) -> bool:
@@ -71,138 +78,178 @@ class _Review:
         return self._config is None or self._config.path in self._start.absent_paths
 
     def faults(self) -> Iterator[UnitFault]:
-        yield from self._command()
-        yield from self._user()
-        yield from self._working_directory()
-        yield from self._directory_of_neighbor()
+        """Yield the faults in the unit's command, user, working directory, options and variables."""
+        yield from self._command_faults()
+        yield from self._user_faults()
+        yield from self._working_directory_faults()
+        yield from self._shared_directory_faults()
         for override in self._unit.overrides:
-            yield from self._override(override)
+            yield from self._override_faults(override)
         for variable in self._start.variables:
-            yield from self._variable(variable)
+            yield from self._variable_faults(variable)
 
-    def _command(self) -> Iterator[UnitFault]:
+    def _command_faults(self) -> Iterator[UnitFault]:
+        """Yield the first fault of ExecStart: it is missing, or its program or its configuration file is wrong.
+
+        The correction names the program that all reference units run, if they agree on one.
+        """
         unit = self._unit
-        program = _agreed(witness.program for witness in self._witnesses)
-        others_name_config = bool(self._witnesses) and all(witness.config for witness in self._witnesses)
-        config = posixpath.join(self._node.host_directory or "", "nats.config")
+        references = self._reference_units
+        usual_program = _common_value(reference.program for reference in references)
+        references_name_config = bool(references) and all(reference.config for reference in references)
+        config_path = posixpath.join(self._node.host_directory or "", "nats.config")
+        use_own_config = f"use -c {config_path} in ExecStart"
         if not unit.program:
-            command = f"{program} -c {config}" if program and others_name_config else "the command of Symphony"
+            is_command_known = usual_program and references_name_config
+            command = f"{usual_program} -c {config_path}" if is_command_known else "the command of Symphony"
             yield UnitFault("ExecStart", "has no ExecStart", f"set ExecStart to {command}")
         elif unit.program in self._start.absent_paths:
-            correction = f"set the program in ExecStart to {program or 'that of Symphony'}"
-            if program == unit.program:
-                correction = f"correct the program in ExecStart, or install {program} again"
+            if usual_program == unit.program:
+                correction = f"correct the program in ExecStart, or install {usual_program} again"
+            else:
+                right_program = usual_program or "that of Symphony"
+                correction = f"set the program in ExecStart to {right_program}"
             yield UnitFault("ExecStart", f"runs {unit.program}, which does not exist", correction)
         elif self._start.starts_other_node:
             directory = posixpath.dirname(unit.config) or unit.working_directory
-            problem = f"reads the configuration in {directory}, not its own"
-            yield UnitFault("ExecStart", problem, f"use -c {config} in ExecStart")
+            yield UnitFault("ExecStart", f"reads the configuration in {directory}, not its own", use_own_config)
         elif self._lacks_config:
             return  # the node has lost its file, and the unit may be right
         elif unit.config in self._start.absent_paths:
-            yield UnitFault("ExecStart", f"reads {unit.config}, which does not exist", f"use -c {config} in ExecStart")
-        elif not unit.config and others_name_config and not self._works_with("config"):
-            yield UnitFault("ExecStart", "does not name nats.config", f"use -c {config} in ExecStart")
+            yield UnitFault("ExecStart", f"reads {unit.config}, which does not exist", use_own_config)
+        elif not unit.config and references_name_config and not self._runs_with_declared("config"):
+            yield UnitFault("ExecStart", "does not name nats.config", use_own_config)
 
-    def _works_with(self, field: str) -> bool:
+    def _runs_with_declared(self, field: str) -> bool:
         """Tell whether the server is up, and was started with the unit's present value of a field of ``Invocation``."""
         running = self._start.running
         if running is None or not self._node.is_up:
             return False
-        is_from_unit = self._former is None and self._start.outside_process is None
+        is_from_unit = self._start_before_edit is None and self._start.outside_process is None
         return is_from_unit or getattr(running, field) == getattr(self._unit, field)
 
-    def _user(self) -> Iterator[UnitFault]:
+    def _user_faults(self) -> Iterator[UnitFault]:
+        """Yield a fault if the unit's user is not the owner of the data, and is unknown or unlike the reference units.
+
+        Another user blocks the start, unless that user is root or the server already runs as that user.
+        """
         user = self._unit.user
         owner = self._start.data_owner
         if owner in {"", "root", user}:
-            return
+            return  # the owner gives no reason to doubt the user
         correction = f"set User={owner}"
-        if not self._start.is_user_listed and not self._works_with("user"):
+        if not self._start.is_user_listed and not self._runs_with_declared("user"):
             yield UnitFault("User", f"names the user {user}, which is not in /etc/passwd", correction)
-        elif owner == _agreed(witness.user for witness in self._witnesses):
-            blocks_start = user != "root" and not self._works_with("user")
+        elif owner == _common_value(reference.user for reference in self._reference_units):
+            blocks_start = user != "root" and not self._runs_with_declared("user")
             yield UnitFault("User", f"runs Symphony as {user} instead of {owner}", correction, blocks_start)
 
-    def _working_directory(self) -> Iterator[UnitFault]:
+    def _working_directory_faults(self) -> Iterator[UnitFault]:
+        """Yield a fault if WorkingDirectory does not exist, or if relative paths in nats.config miss the data there."""
         directory = self._unit.working_directory
-        with_data = self._start.data_directories
-        usual = _agreed(witness.working_directory for witness in self._witnesses)
-        expected = usual if usual in with_data else next(iter(with_data), usual)
+        data_directories = self._start.data_directories
+        usual_directory = _common_value(reference.working_directory for reference in self._reference_units)
+        if usual_directory in data_directories or not data_directories:
+            expected = usual_directory
+        else:
+            expected = data_directories[0]
         correction = f"set WorkingDirectory={expected}"
         if directory in self._start.absent_paths:
-            if self._lacks_config and expected in {"", directory}:
+            has_no_alternative = expected in {"", directory}
+            if has_no_alternative and self._lacks_config:
                 return  # a blank machine gets the directory with its files
-            if expected in {"", directory}:
+            if has_no_alternative:
                 correction = f"correct WorkingDirectory, or mount or create {directory}"
             yield UnitFault("WorkingDirectory", f"works in {directory}, which does not exist", correction)
             return
-        if not _has_relative_data(self._config) or self._works_with("working_directory"):
-            return
-        if directory in with_data and not self._was_edited_to_leave(usual):
-            return
+        if not _has_relative_data(self._config) or self._runs_with_declared("working_directory"):
+            return  # the directory does not matter, or is proven to work
+        if directory in data_directories and not self._was_edited_to_leave(usual_directory):
+            return  # the data is there
         # Symphony may resolve relative paths itself, so something must show that the directory matters
-        if usual in with_data or (with_data and self._depends_on_directory()):
+        if usual_directory in data_directories or (data_directories and self._depends_on_directory()):
             yield UnitFault("WorkingDirectory", f"works in {directory}, but its data is in {expected}", correction)
-        elif directory == "/" and self._peers and self._depends_on_directory():
+        elif directory == "/" and self._peer_starts and self._depends_on_directory():
             correction = "set WorkingDirectory to the directory with its accounts and storage"
             yield UnitFault("WorkingDirectory", "works in /, but its peers work in their data directories", correction)
 
     def _was_edited_to_leave(self, usual: str) -> bool:
         """Tell whether the server still works in the ``usual`` directory of its peers, but its next start will not."""
-        return bool(self._peers) and self._former is not None and self._former.working_directory == usual
+        return (
+            bool(self._peer_starts)
+            and self._start_before_edit is not None
+            and self._start_before_edit.working_directory == usual
+        )
 
-    def _directory_of_neighbor(self) -> Iterator[UnitFault]:
-        """Yield a fault if the unit works in the data directory of another node, and its own data is elsewhere."""
+    def _shared_directory_faults(self) -> Iterator[UnitFault]:
+        """Yield a fault if the unit works in the data directory of another node, and its own data is elsewhere.
+
+        Two servers destroy a store that they share. So if this server already runs there, it must first be stopped.
+        """
         directory = self._unit.working_directory
-        own = [path for path in self._start.data_directories if path != directory]
-        if not own or directory not in self._start.data_directories:
+        other_data_directories = [path for path in self._start.data_directories if path != directory]
+        if not other_data_directories or directory not in self._start.data_directories:
             return
-        for other in self._cluster.nodes:
-            theirs = unit_start(other)
-            if theirs is None or not are_units_of_one_host(self._node, other):
+        own_directory = other_data_directories[0]
+        for neighbor in self._cluster.nodes:
+            neighbor_start = unit_start(neighbor)
+            if neighbor_start is None or not are_units_of_one_host(self._node, neighbor):
                 continue
-            is_theirs = theirs.declared.working_directory == directory and own[0] not in theirs.data_directories
+            is_directory_of_neighbor = (
+                neighbor_start.declared.working_directory == directory
+                and own_directory not in neighbor_start.data_directories
+            )
             # nodes may work in one directory if each has its own store_dir
-            shares_store = store_sharers(self._node, (other,)) or _will_share_store(self._node, other)
-            has_their_store = _has_relative_data(self._config) and shares_store
-            if is_theirs and (self._config is None or has_their_store):
-                correction = f"set WorkingDirectory={own[0]}"
-                stop = f"Stop {self._node.name} at once: two servers destroy one store"
-                precondition = stop if self._works_with("working_directory") else ""
-                problem = f"works in {directory}, with the data of {other.name}"
+            shares_store = store_sharers(self._node, (neighbor,)) or _will_share_store(self._node, neighbor)
+            may_use_their_store = self._config is None or (_has_relative_data(self._config) and shares_store)
+            if is_directory_of_neighbor and may_use_their_store:
+                stop_now = f"Stop {self._node.name} at once: two servers destroy one store"
+                precondition = stop_now if self._runs_with_declared("working_directory") else ""
+                problem = f"works in {directory}, with the data of {neighbor.name}"
+                correction = f"set WorkingDirectory={own_directory}"
                 yield UnitFault("WorkingDirectory", problem, correction, precondition=precondition)
 
     def _depends_on_directory(self) -> bool:
-        """Tell whether each peer works in its own data directory. Without peers, the log must show a relative store."""
-        if self._peers:
-            return all(peer.declared.working_directory in peer.data_directories for peer in self._peers)
+        """Tell whether the working directory is shown to decide where the data is.
+
+        With peers, each of them must work in its own data directory. Without any, the log must show a relative
+        store.
+        """
+        if self._peer_starts:
+            return all(peer.declared.working_directory in peer.data_directories for peer in self._peer_starts)
         stores = [log.store_directories[-1] for log in items_of(self._node.log) if log.store_directories]
         return any(not store.startswith("/") for store in stores)
 
-    def _override(self, override: Override) -> Iterator[UnitFault]:
-        written = _written(self._config, override.key)
+    def _override_faults(self, override: Override) -> Iterator[UnitFault]:
+        """Yield a fault if an option in ExecStart contradicts the nats.config of a cluster member, and no peer has it.
+
+        The fault blocks the start only if a reference unit shows that the option is unusual.
+        """
+        written = _written_value(self._config, override.key)
         values = {written, override.value}
         if override.key == "jetstream.store_dir":
+            # two spellings can lead to the same directory
             values = {posixpath.normpath(posixpath.join(self._unit.working_directory, path)) for path in values}
-        if not written or len(values) == 1 or self._cluster.size == 1:
+        contradicts_file = bool(written) and len(values) > 1
+        if not contradicts_file or self._cluster.size == 1:
             return
-        of_peers = chain.from_iterable(peer.declared.overrides for peer in self._peers)
-        if any(other.key == override.key for other in of_peers):
+        peer_overrides = chain.from_iterable(peer.declared.overrides for peer in self._peer_starts)
+        if any(other.key == override.key for other in peer_overrides):
             return  # this cluster is set up that way
-        if override.key == "server_name" and self._server_name(override.value) == override.value:
+        if override.key == "server_name" and self._name_in_meta_group(override.value) == override.value:
             return  # without the option, the server would leave its cluster
         argument = f"{override.option} {override.value}"
         correction = f"remove {argument} from ExecStart"
-        is_alone = any(override not in witness.overrides for witness in self._witnesses)
-        if not is_alone:
+        is_unusual = any(override not in reference.overrides for reference in self._reference_units)
+        if not is_unusual:
             correction += ", unless the units of the other nodes have that option too"
         problem = f"passes {argument}, but {override.key} is {written} in nats.config"
-        yield UnitFault("ExecStart", problem, correction, blocks_start=is_alone)
+        yield UnitFault("ExecStart", problem, correction, blocks_start=is_unusual)
 
-    def _variable(self, variable: Variable) -> Iterator[UnitFault]:
+    def _variable_faults(self, variable: Variable) -> Iterator[UnitFault]:
+        """Yield a fault if the unit does not set a variable that nats.config needs, or sets the wrong server name."""
         name = variable.name
-        expected = self._server_name(variable.value) if variable.key == "server_name" else ""
+        expected = self._name_in_meta_group(variable.value) if variable.key == "server_name" else ""
         correction = f"set Environment={name}={expected}" if expected else f"set {name} with Environment="
         if variable.is_set:
             # the doctor does not resolve every specifier, such as %H
@@ -213,18 +260,27 @@ class _Review:
             yield UnitFault("Environment", f"does not set {name}, which nats.config uses", correction)
 
     def _must_set(self, variable: Variable) -> bool:
-        """Tell whether a variable has to come from the unit. systemd sets some itself, and nats.config may be wrong."""
-        had_it = variable.is_changed
-        if had_it and not self._start.is_edited and self._start.outside_process is None:
-            return False
-        of_peers = chain.from_iterable(peer.variables for peer in self._peers)
-        elsewhere = [other.is_set for other in of_peers if other.name == variable.name]
-        if elsewhere:
-            return any(elsewhere)
-        return had_it or (self._node.is_down and not self._peers)
+        """Tell whether a variable that nats.config uses, and that the unit does not set, has to come from the unit.
 
-    def _server_name(self, declared: str) -> str:
-        """Return the node's name in the meta group; empty if no candidate is a peer that no other node claims."""
+        It need not, because systemd sets some variables itself, and nats.config may be wrong. So the units of the peers
+        that use it decide. Without any, it must if the running server has it, or if the node is down and has no peers.
+        """
+        server_has_value = variable.is_changed
+        was_started_by_present_unit = not self._start.is_edited and self._start.outside_process is None
+        if server_has_value and was_started_by_present_unit:
+            return False  # the server gets the value in another way
+        peer_variables = chain.from_iterable(peer.variables for peer in self._peer_starts)
+        is_set_per_peer = [other.is_set for other in peer_variables if other.name == variable.name]
+        if is_set_per_peer:
+            return any(is_set_per_peer)
+        return server_has_value or (self._node.is_down and not self._peer_starts)
+
+    def _name_in_meta_group(self, declared: str) -> str:
+        """Return the node's name in the meta group; empty if no candidate is a peer that no other node claims.
+
+        The candidates are the name that the unit has ``declared``, the server's present name, and the short host
+        name.
+        """
         peers = set(meta_peers(self._cluster))
         peers.update(peer_id(view.leader) for view in map(meta_view, self._cluster.nodes) if view is not None)
         peers -= {peer_id(other.peer_name) for other in self._cluster.nodes if other is not self._node}
@@ -235,10 +291,10 @@ class _Review:
 
 def _will_share_store(node: Node, other: Node) -> bool:
     """Tell whether two units lead to one store. A running server still uses the store from before an edit."""
-    own = _next_store(node)
+    next_store = _next_store(node)
     # a damaged nats.config of the other node does not free its store
     their_store = posixpath.dirname(other.store.value.path) if isinstance(other.store, Seen) else ""
-    return bool(own) and own in {_next_store(other), their_store}
+    return bool(next_store) and next_store in {_next_store(other), their_store}
 
 
 def _next_store(node: Node) -> str:
@@ -247,32 +303,33 @@ def _next_store(node: Node) -> str:
     if start is None or not isinstance(node.nats_config, Seen):
         return ""
     options = {override.key: override.value for override in start.declared.overrides}
-    path = options.get("jetstream.store_dir") or _written(node.nats_config.value, "jetstream.store_dir")
+    path = options.get("jetstream.store_dir") or _written_value(node.nats_config.value, "jetstream.store_dir")
     return posixpath.normpath(posixpath.join(start.declared.working_directory, path)) if path else ""
 
 
-def _agreed(values: Iterable[str]) -> str:
+def _common_value(values: Iterable[str]) -> str:
+    """Return the value that all ``values`` have; empty if they differ, or if there are none."""
     distinct = set(values)
     return distinct.pop() if len(distinct) == 1 else ""
 
 
-def _written(config: NatsConfig | None, key: str) -> str:
+def _written_value(config: NatsConfig | None, key: str) -> str:
     """Return the value in nats.config of a setting that an option can replace; empty if it is not set or unknown."""
     if config is None:
         return ""
     if key == "port":
         return str(config.client.port) if config.client else ""
+    if key == "host":
+        return (config.client.host or "") if config.client else ""
     located = {
         "server_name": config.server_name,
         "cluster.name": config.cluster.name if config.cluster else None,
         "jetstream.store_dir": config.jetstream.store_dir if config.jetstream else None,
         "resolver.dir": config.resolver.directory if config.resolver else None,
     }.get(key)
-    if key == "host":
-        return (config.client.host or "") if config.client else ""
     return located.value if located else ""
 
 
 def _has_relative_data(config: NatsConfig | None) -> bool:
-    paths = (_written(config, "jetstream.store_dir"), _written(config, "resolver.dir"))
+    paths = (_written_value(config, "jetstream.store_dir"), _written_value(config, "resolver.dir"))
     return any(path and not path.startswith("/") for path in paths)

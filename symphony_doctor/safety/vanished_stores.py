@@ -84,7 +84,11 @@ class VanishedStores:
     def behind(self, source: Node) -> list[StreamKey]:
         """Return the streams of the vanished stores whose surviving copy on ``source`` is behind or has diverged."""
         reported = _reported_states(source)
-        return [key for key in self._surviving_on(source) if key in reported and self._lags(source, key, reported[key])]
+        return [
+            key
+            for key in self._surviving_on(source)
+            if key in reported and self._is_behind_or_diverged(source, key, reported[key])
+        ]
 
     def unknown(self, source: Node) -> list[StreamKey]:
         """Return the streams whose surviving copy on ``source`` could not be compared with the vanished copies.
@@ -106,7 +110,7 @@ class VanishedStores:
                 if torn.group:
                     yield torn.key
 
-    def _lags(self, source: Node, key: StreamKey, state: StreamState) -> bool:
+    def _is_behind_or_diverged(self, source: Node, key: StreamKey, state: StreamState) -> bool:
         """Tell whether the copy of a stream on ``source``, which has this ``state``, has diverged or is behind.
 
         With a leader, it is behind only if its last message is older than the leader's by more than half the time that

@@ -1,4 +1,4 @@
-"""The nodes that have a whole copy of each stream, and the copies that differ."""
+"""The nodes that have a complete replica of each stream, and the replicas that differ."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from symphony_doctor.safety.node_store import (
     held_streams,
 )
 
-_PAIR: Final = 2
+_REPLICAS_IN_PAIR: Final = 2
 """The number of replicas at which an election needs all of them."""
 
 
@@ -48,8 +48,8 @@ class WholeCopies(Assignments):
         for stream in self._cluster.streams:
             if led_state(stream) is not None:
                 continue
-            if holder := self._only_holder(stream):
-                at_risk.append((holder, StreamKey(stream.account, stream.name)))
+            if node_name := self._node_with_only_replica(stream):
+                at_risk.append((node_name, StreamKey(stream.account, stream.name)))
         at_risk.extend((replica.node, replica.stream) for replica in self._replicas_ahead if replica.is_certain)
         return {name: tuple(sorted(streams)) for name, streams in by_key(at_risk).items()}
 
@@ -72,39 +72,39 @@ class WholeCopies(Assignments):
         While clients write, any replica that responds after its leader has more, and it need not count as current.
         So a replica is certainly ahead only if it has stopped growing. It is omitted if two samples show that it grows.
         """
-        servers_not_current = {replica.name for replica in _late_replicas(stream)}
+        servers_not_current = {replica.name for replica in _replicas_not_current(stream)}
         if not servers_not_current:
             return
-        for comparison, leader, copy in self._follower_comparisons(stream):
-            server = self._samples.server_names[copy.node]
-            has_more = copy.last > leader.last and (copy.messages or 0) > (leader.messages or 0)
+        for comparison, leader, follower in self._follower_comparisons(stream):
+            server = self._samples.server_names[follower.node]
+            has_more = follower.last > leader.last and (follower.messages or 0) > (leader.messages or 0)
             if server not in servers_not_current or not has_more:
                 continue
             # SAME: the leader lacks only messages that have just arrived. DIVERGED is reported by ``diverged``
-            if comparison.relation(leader, copy) in {Relation.SAME, Relation.DIVERGED}:
+            if comparison.relation(leader, follower) in {Relation.SAME, Relation.DIVERGED}:
                 continue
-            earlier_copy = comparison.earlier(copy)
-            is_unchanged = earlier_copy is not None and earlier_copy.last == copy.last
-            has_stopped_growing = copy.last_at < self._samples.quiet_since or is_unchanged
-            if has_stopped_growing or earlier_copy is None:
-                yield _ReplicaAhead(copy.node, StreamKey(stream.account, stream.name), is_certain=has_stopped_growing)
+            earlier_sample = comparison.earlier(follower)
+            is_unchanged = earlier_sample is not None and earlier_sample.last == follower.last
+            has_no_recent_message = follower.last_at < self._samples.quiet_since
+            has_stopped_growing = has_no_recent_message or is_unchanged
+            if has_stopped_growing or earlier_sample is None:
+                key = StreamKey(stream.account, stream.name)
+                yield _ReplicaAhead(follower.node, key, is_certain=has_stopped_growing)
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """By server, the streams whose copy there has diverged permanently from the copies to keep.
-
-        Each vote divides the copies of one stream into those to keep and the ``odd`` ones.
-        """
+        """By server name, the streams whose replica there has diverged permanently from the replicas to keep."""
         streams_by_server: dict[str, list[StreamKey]] = {}
-        for vote in self._votes:
-            for copy in vote.odd:
-                server = self._samples.server_names[copy.node]
-                streams_by_server.setdefault(server, []).append(StreamKey(vote.stream.account, vote.stream.name))
+        for choice in self._replica_choices:
+            diverged_replicas = choice.odd
+            for replica in diverged_replicas:
+                server = self._samples.server_names[replica.node]
+                streams_by_server.setdefault(server, []).append(StreamKey(choice.stream.account, choice.stream.name))
         return {server: tuple(streams) for server, streams in streams_by_server.items()}
 
     @cached_property
-    def _votes(self) -> tuple[Vote, ...]:
-        """For each stream whose copies differ permanently, the decision on which of them to keep."""
+    def _replica_choices(self) -> tuple[Vote, ...]:
+        """For each stream whose replicas differ permanently, the choice of which of them to keep."""
         return Copies(self._cluster).votes
 
     def contents(self, account: str, stream: str) -> Mapping[str, tuple[int, int]]:
@@ -112,10 +112,11 @@ class WholeCopies(Assignments):
         states = self._samples.by_server(account, stream)
         return {name: (state.messages, state.last_sequence) for name, state in states.items()}
 
-    def _only_holder(self, stream: Stream) -> str | None:
-        """Return the node with the only copy of a leaderless, replicated file stream, which empty replicas can outvote.
+    def _node_with_only_replica(self, stream: Stream) -> str | None:
+        """Return the only node that still has the files of a leaderless, replicated stream.
 
-        ``None`` if the stream is new, if it has other copies or may have, or if the meta group has no leader.
+        Empty replicas can outvote that node. ``None`` if the stream is new or in memory, if other nodes have or may
+        have its files, or if the meta group has no leader.
         """
         is_new = stream.state is None or self._cluster.observed_at - stream.state.created_at < NEW_STREAM_SECONDS
         if is_new or stream.leaders:
@@ -126,10 +127,10 @@ class WholeCopies(Assignments):
         if not self._has_meta_leader or not all(map(are_stored_streams_known, self._cluster.nodes)):
             return None
         # with two replicas, a node that is down explains the missing leader, and one replica cannot outvote the other
-        if stream.config.num_replicas == _PAIR and any(node.is_down for node in self._cluster.nodes):
+        if stream.config.num_replicas == _REPLICAS_IN_PAIR and any(node.is_down for node in self._cluster.nodes):
             return None
-        holders = [name for name, held in self._streams_by_node.items() if key in held]
-        return holders[0] if len(holders) == 1 else None
+        replica_nodes = [name for name, streams in self._streams_by_node.items() if key in streams]
+        return replica_nodes[0] if len(replica_nodes) == 1 else None
 
     @cached_property
     def _streams_by_node(self) -> Mapping[str, frozenset[StreamKey]]:
@@ -139,7 +140,9 @@ class WholeCopies(Assignments):
     def last_copies(self, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the file streams whose complete copies are all on these nodes. ``names`` may be peer ids."""
         peers = {self.peer(name) for name in names}
-        return tuple(sorted(key for key, holders in self.copies.items() if holders and holders <= peers))
+        return tuple(
+            sorted(key for key, replica_peers in self.copies.items() if replica_peers and replica_peers <= peers)
+        )
 
     def unavailable_without(self, names: Iterable[str]) -> tuple[StreamKey, ...]:
         """Return the streams, mirrors included, that have no majority of their replicas while these nodes are down."""
@@ -197,7 +200,10 @@ class WholeCopies(Assignments):
 
     @cached_property
     def _partial_copies(self) -> Mapping[StreamKey, frozenset[str]]:
-        """The peers whose copy of a stream lacks messages, by the leader's report, the message counts or the disks."""
+        """By stream, the ids of the peers whose replica lacks messages.
+
+        The evidence is the leader's report and the message counts. Without a meta leader, the disks count too.
+        """
         peers_by_stream = {}
         for stream in self._cluster.streams:
             if peers := frozenset(self._partial_peers(stream)):
@@ -218,14 +224,14 @@ class WholeCopies(Assignments):
         removed more than its leader, unless acknowledgements remove messages (``is_consumed``), which each replica does
         at another time. The leader counts if it lacks messages of a current follower that has none of these faults.
         """
-        for replica in _late_replicas(stream):
+        for replica in _replicas_not_current(stream):
             yield replica.peer or peer_id(replica.name)
-        for comparison, leader, copy in self._follower_comparisons(stream):
-            has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(copy, leader)
-            follower_differs_permanently = has_gap or comparison.relation(copy, leader) in LASTING
+        for comparison, leader, follower in self._follower_comparisons(stream):
+            has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(follower, leader)
+            follower_differs_permanently = has_gap or comparison.relation(follower, leader) in LASTING
             if follower_differs_permanently:
-                yield self.peer(copy.node)
-            elif copy.is_current and comparison.relation(leader, copy) is Relation.LACKING:
+                yield self.peer(follower.node)
+            elif follower.is_current and comparison.relation(leader, follower) is Relation.LACKING:
                 yield self.peer(leader.node)
 
     def _follower_comparisons(self, stream: Stream) -> Iterator[tuple[Comparison, Copy, Copy]]:
@@ -237,11 +243,11 @@ class WholeCopies(Assignments):
             return
         comparison = self._samples.comparison(stream)
         leader = copy_of(self._samples.leader(stream), stream.state, is_current=True)
-        for name, copy in comparison.copies.items():
+        for name, replica in comparison.copies.items():
             # a copy that was read from a disk has no message count
-            is_reported = copy.messages is not None
+            is_reported = replica.messages is not None
             if is_reported and self._samples.server_names[name] != stream.state.leader:
-                yield comparison, leader, copy
+                yield comparison, leader, replica
 
     @cached_property
     def _samples(self) -> CopySamples:
@@ -249,7 +255,7 @@ class WholeCopies(Assignments):
         return CopySamples(self._cluster)
 
 
-def _late_replicas(stream: Stream) -> list[Replica]:
+def _replicas_not_current(stream: Stream) -> list[Replica]:
     """Return the replicas that the leader of a stream does not report as current."""
     state = led_state(stream)
     if state is None:
