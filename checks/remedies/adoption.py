@@ -1,4 +1,7 @@
-"""The remedy for streams that the meta group does not know. It is only safe with a comparison, so it is not printed."""
+"""The remedy for streams that the meta group does not know.
+
+It is safe only if the result is compared with the former data, so `fix` applies it, and its steps are not printed.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,19 @@ from .paths import storage_of
 
 
 def prepare_start(cluster: Cluster, names: tuple[str, ...]) -> Remedy | None:
-    """Return the edit without which the nodes ``names`` could not start and take their streams back; else ``None``."""
+    """Return the edit of nats.config that the nodes ``names`` need before `fix` can save and restore their streams.
+
+    A file with which no server starts is corrected first, else one without JetStream. ``None`` if no edit is needed.
+    """
     nodes = [node_of(cluster, name) for name in names]
-    if unfit := [node.name for node in nodes if cannot_start(node)]:
-        title = f"Correct nats.config on {listing(unfit)}, because no server starts with it"
-        edits = tuple(Edit(("nats.config",), node=name) for name in unfit)
-    elif without_jetstream := [node for node in nodes if lacks_jetstream(node)]:
-        unfit = [node.name for node in without_jetstream]
-        title = f"Add a jetstream block to nats.config on {listing(unfit)}, where JetStream is not enabled"
+    unstartable_names = [node.name for node in nodes if cannot_start(node)]
+    without_jetstream = [node for node in nodes if lacks_jetstream(node)]
+    if unstartable_names:
+        title = f"Correct nats.config on {listing(unstartable_names)}, because no server starts with it"
+        edits = tuple(Edit(("nats.config",), node=name) for name in unstartable_names)
+    elif without_jetstream:
+        listed_nodes = listing([node.name for node in without_jetstream])
+        title = f"Add a jetstream block to nats.config on {listed_nodes}, where JetStream is not enabled"
         edits = tuple(
             Edit(("nats.config",), node=node.name, heading=f"Enable JetStream with store_dir {storage_of(node)}")
             for node in without_jetstream

@@ -58,14 +58,15 @@ def back_up_and_restore(
         commands += step("6. Wait until the cluster is healthy", WAIT, Pause(10))
     else:
         # a server deletes the streams once it has joined, so check its backups before its start
-        for node in _holders_first(cluster, streams_by_node):
+        for node in _named_nodes_first(cluster, streams_by_node):
             backup_checks = require_backups(streams_by_node.get(node.name, ()))
             commands += step("5. Start all nodes", *backup_checks, PREPARED_START, node=node.name)
         commands += step("6. Wait until the cluster is healthy and the old copies are deleted", WAIT, Pause(40))
 
-    source_by_stream = _longest_copies(cluster, streams_by_node)
+    source_by_stream = _restore_sources(cluster, streams_by_node)
     for name, streams in streams_by_node.items():
-        commands += _restore_on(cluster, name, tuple(key for key in streams if source_by_stream[key] == name))
+        restored_from_here = tuple(key for key in streams if source_by_stream[key] == name)
+        commands += _restore_on(cluster, name, restored_from_here)
         commands += _compare_duplicates(cluster, name, streams_by_node, source_by_stream)
     commands += replicate_restored("8. Add the replicas", cluster, source_by_stream)
     count = len(source_by_stream)
@@ -77,9 +78,9 @@ def back_up_and_restore(
     )
 
 
-def _holders_first(cluster: Cluster, holders: Collection[str]) -> list[Node]:
-    """Return all nodes, beginning with those named in ``holders``."""
-    return sorted(cluster.nodes, key=lambda node: node.name not in holders)
+def _named_nodes_first(cluster: Cluster, names: Collection[str]) -> list[Node]:
+    """Return all nodes, beginning with those named in ``names``."""
+    return sorted(cluster.nodes, key=lambda node: node.name not in names)
 
 
 def _compare_duplicates(
@@ -95,13 +96,14 @@ def _compare_duplicates(
             continue
         duplicates = [key for key in streams_by_node[name] if sources[key] == source]
         if duplicates:
-            yield from step(
-                f"The backup on {name} has another copy of {listing(key.name for key in duplicates)}. Compare both",
-                ByHand(discards=discard(node_of(cluster, name), duplicates, node_of(cluster, source))),
-            )
+            stream_names = listing(key.name for key in duplicates)
+            heading = f"The backup on {name} has another copy of {stream_names}. Compare both"
+            # declared for the check for data loss, because the copies in this backup are not restored
+            discards = discard(node_of(cluster, name), duplicates, node_of(cluster, source))
+            yield from step(heading, ByHand(discards=discards))
 
 
-def _longest_copies(cluster: Cluster, streams_by_node: Mapping[str, tuple[StreamKey, ...]]) -> dict[StreamKey, str]:
+def _restore_sources(cluster: Cluster, streams_by_node: Mapping[str, tuple[StreamKey, ...]]) -> dict[StreamKey, str]:
     """Return the node to restore each stream from: the one with the highest sequence, else the first one."""
     sources: dict[StreamKey, str] = {}
     highest_sequences: dict[StreamKey, int] = {}
@@ -155,7 +157,7 @@ def _backup_command(
 ) -> Nats:
     """Return a backup or restore command of the nats CLI for some streams.
 
-    Both syntaxes are the words of the same subcommand. All versions of the CLI accept ``old_syntax``. If an old version
+    Both syntaxes spell the same subcommand. All versions of the CLI accept ``old_syntax``. If an old version
     would drop a setting of one of the streams ``keys``, the command has ``new_syntax``, which such a version rejects.
     """
     if any(has_newer_settings(config_of(cluster, key)) for key in keys):
@@ -220,8 +222,8 @@ def _start_with_empty_stores(cluster: Cluster, backed_up: Mapping[str, tuple[Str
     or system account) than the first of them gets the configuration of that one.
     """
     heading = "5. Start all nodes with empty stores"
-    primary = next(iter(backed_up))
-    for node in _holders_first(cluster, backed_up):
+    primary, *_ = backed_up  # the first node with a backup, whose identity all nodes get
+    for node in _named_nodes_first(cluster, backed_up):
         if isinstance(node.store, Seen):
             if node.name in backed_up:
                 # nothing is discarded, because the streams are restored from the backups

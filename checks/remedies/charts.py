@@ -13,11 +13,11 @@ from ..common.wording import listing
 PING = "/api/v1/ping"
 
 
-def change_object(title: str, namespace: str, *words: str, risk: Risk = Risk.SAFE) -> Remedy:
-    """Return the remedy that runs ``kubectl WORDS`` in a namespace, and leaves the rest to `fix`."""
+def change_object(title: str, namespace: str, *arguments: str, risk: Risk = Risk.SAFE) -> Remedy:
+    """Return the remedy that runs kubectl with ``arguments`` in a namespace, and leaves the rest to `fix`."""
     return Remedy(
         title,
-        (Run(("kubectl", "-n", namespace, *words)),),
+        (Run(("kubectl", "-n", namespace, *arguments)),),
         risk,
         follow_ups=(f"Run {doctor_command('fix', '--restart')}",),
         notes=(SAME_IN_CHART,),
@@ -30,7 +30,10 @@ def patch_words(kind: str, name: str, patch: Mapping[str, object]) -> tuple[str,
 
 
 def json_word(value: object) -> str:
-    """Return JSON as one word of a command. With an unprintable character, no command is shown, as for any name."""
+    """Return a value as compact JSON, for one argument of a command.
+
+    An unprintable character is left unescaped, so that the report omits the command, as it does for any such name.
+    """
     text = json.dumps(value, separators=(",", ":"))
     unescaped = text.encode().decode("unicode_escape")
     return text if unescaped.isprintable() else unescaped
@@ -39,18 +42,18 @@ def json_word(value: object) -> str:
 def change_container(cluster: Cluster, stateful_set: StatefulSet, title: str, fields: Mapping[str, object]) -> Remedy:
     """Return the remedy that sets some ``fields`` of the node's container in the template of a StatefulSet."""
     containers = [{"name": stateful_set.container, **fields}]
-    words = patch_words("statefulset", stateful_set.name, {"template": {"spec": {"containers": containers}}})
-    return change_template(cluster, stateful_set, title, *words)
+    arguments = patch_words("statefulset", stateful_set.name, {"template": {"spec": {"containers": containers}}})
+    return change_template(cluster, stateful_set, title, *arguments)
 
 
 def change_template(
-    cluster: Cluster, stateful_set: StatefulSet, title: str, *words: str, nodes: Collection[str] | None = None
+    cluster: Cluster, stateful_set: StatefulSet, title: str, *arguments: str, nodes: Collection[str] | None = None
 ) -> Remedy:
     """Return the remedy that gives a StatefulSet another template, with the cost of the rollout that follows.
 
     ``nodes`` are those whose pods lack that template; by default all do.
     """
-    remedy = change_object(title, stateful_set.namespace, *words)
+    remedy = change_object(title, stateful_set.namespace, *arguments)
     running = [node.name for node in cluster.nodes if node.is_up and (nodes is None or node.name in nodes)]
     if not running or not stateful_set.replaces_pods:
         return remedy
@@ -58,9 +61,14 @@ def change_template(
 
 
 def change_probes(cluster: Cluster, stateful_set: StatefulSet, probes: Sequence[Probe]) -> Remedy:
-    """Return the remedy that lets some probes of a StatefulSet pass without a quorum. They keep their ports."""
+    """Return the remedy that lets some probes of a StatefulSet pass without a quorum. They keep their ports.
+
+    A probe that is not an HTTP request of the kubelet has no ``field`` to patch. The remedy then only describes the
+    change.
+    """
     paths = {probe.field: _path_without_quorum(probe) for probe in probes}
-    if "" in paths:
+    has_probe_without_field = "" in paths
+    if has_probe_without_field:
         describe = ("kubectl", "-n", stateful_set.namespace, "describe", f"statefulset/{stateful_set.name}")
         return Remedy(f"Let the probe ask {PING} on the UI port, in the values of the Helm chart", (Inspect(describe),))
     title = "Set " + listing(f"{field}.httpGet.path to {path}" for field, path in paths.items())

@@ -56,19 +56,19 @@ DURATION = re.compile(r"\d+[smh]")
 """A text that the server takes for a number, unless it is in quotation marks."""
 
 
-def nats(*words: str, name: str, options: tuple[str | Aside, ...] = ()) -> Nats:
-    """Return ``nats WORDS NAME OPTIONS``, a command that changes the stream, bucket or consumer ``name``."""
-    return Nats(words, name, options)
+def nats(*subcommand: str, name: str, options: tuple[str | Aside, ...] = ()) -> Nats:
+    """Return ``nats SUBCOMMAND NAME OPTIONS``, a command that changes the stream, bucket or consumer ``name``."""
+    return Nats(subcommand, name, options)
 
 
-def show(*words: str, name: str | None = None) -> Nats:
-    """Return ``nats WORDS NAME``, a read-only command that needs the credentials of an ordinary account."""
-    return Nats(words, name, changes=False)
+def show(*subcommand: str, name: str | None = None) -> Nats:
+    """Return ``nats SUBCOMMAND NAME``, a read-only command that needs the credentials of an ordinary account."""
+    return Nats(subcommand, name, changes=False)
 
 
-def report(*words: str) -> Nats:
+def report(*arguments: str) -> Nats:
     """Return a command of ``nats server report``."""
-    return Nats(("server", "report", *words), changes=False, is_system=True)
+    return Nats(("server", "report", *arguments), changes=False, is_system=True)
 
 
 def peer_removal(label: str, peer: str) -> Nats:
@@ -127,7 +127,8 @@ def one_by_one(nodes: Iterable[str], *commands: AnyStep, wait: AnyStep = WAIT) -
 def together(*remedies: Remedy) -> tuple[Remedy, ...]:
     """Merge remedies that are all needed into one. Return a tuple with that remedy, or an empty one for no remedies.
 
-    It has all titles and commands in order, the highest risk, and the other fields of the first remedy.
+    The merged remedy has the title and the other fields of the first one. The preconditions and titles of the others
+    become its follow-ups. It has the commands and costs of all, in order, and the highest risk.
     """
     if not remedies:
         return ()
@@ -145,7 +146,8 @@ def restart(nodes: Iterable[str], reason: str = "", *, condition: str = "") -> R
     """Return the remedy that restarts Symphony on some nodes, one at a time, so that the others keep the quorum."""
     names = tuple(nodes)
     order = ", one node at a time" if len(names) > 1 else ""
-    title = f"Restart Symphony on {listing(names, len(names))}{order}{reason and f': {reason}'}"
+    because = f": {reason}" if reason else ""
+    title = f"Restart Symphony on {listing(names, len(names))}{order}{because}"
     return Remedy(title, restart_commands(names), Risk.DISRUPTIVE, condition=condition)
 
 
@@ -236,8 +238,8 @@ def push_commands(file: str) -> tuple[AnyStep, ...]:
     appends a newline, which forces a rewrite, and the second one pushes the exact JWT.
     """
     # without --force-stdin, older versions of nats send an empty request unless their output is a terminal
-    words = ("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
-    push = Nats(words, is_system=True, input=file, version="0.3.1")
+    arguments = ("req", "--replies", "0", "$SYS.REQ.CLAIMS.UPDATE", "--force-stdin")
+    push = Nats(arguments, is_system=True, input=file, version="0.3.1")
     with_newline = replace(push, feed=("awk", "1"))
     without_newline = replace(push, feed=("tr", "-d", "[:space:]"))
     return with_newline, without_newline
@@ -279,27 +281,27 @@ def remove_peer(name: str, peer_id: str, label: str) -> Remedy:
 def rescue(cluster: Cluster, quorum: int) -> tuple[Remedy, ...]:
     """Return the remedy that forces a quorum among the remaining servers, and removes the permanently lost peers.
 
-    Return nothing if one of these servers is too old for that.
+    ``quorum`` is the number of votes that the meta group then needs. Return nothing if a running server is too old to
+    know the rescue request.
     """
     versions = [node.version.value for node in cluster.nodes if node.is_up and isinstance(node.version, Seen)]
     if not all(version in server_versions.META_RESCUE for version in versions):
         return ()
-    peers = _lost_peers(cluster)
-    names = listing((peer.name for peer in peers), len(peers)) or "the other nodes"
-    disks = "its disk" if len(peers) == 1 else "their disks"
+    lost_peers = _lost_peers(cluster)
+    names = listing((peer.name for peer in lost_peers), len(lost_peers)) or "the other nodes"
+    disks = "its disk" if len(lost_peers) == 1 else "their disks"
+    # a server refuses the rescue while it still believes that it has a leader
+    wait_for_lost_leader = Pause(30, heading="Wait until the server notices that the leader is lost")
+    payload = f'{{"quorum_needed":{quorum}}}'
+    rescue_request = Nats(("req", "--replies", "0", "$JS.API.META.RESCUE", payload), is_system=True)
     # remove each peer by its id: a server knows the name only if it has had contact with the peer since its start
     removals = [
         replace(peer_removal(peer.peer_id, peer.name), heading=f"Remove {peer.name}", is_prepared=True)
-        for peer in peers
+        for peer in lost_peers
     ]
     remedy = Remedy(
         "Force a quorum among the remaining nodes and remove the lost peers, with system-account credentials",
-        (
-            # a server refuses the rescue while it still believes that it has a leader
-            Pause(30, heading="Wait until the server notices that the leader is lost"),
-            Nats(("req", "--replies", "0", "$JS.API.META.RESCUE", f'{{"quorum_needed":{quorum}}}'), is_system=True),
-            *removals,
-        ),
+        (wait_for_lost_leader, rescue_request, *removals),
         Risk.DESTRUCTIVE,
         action="meta.rescue",
         condition=f"{names} and {disks} are permanently lost",

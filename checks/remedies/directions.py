@@ -86,8 +86,8 @@ def spread(cluster: Cluster, file: str, key: str, sources: Collection[str], targ
     remedy = edit(
         file, sorted(targets), f"set {key} to the value of {source}", setting=SettingChange(key, "copy", source)
     )
-    # `fix --value-of` selects by values_of
     condition = f"the change on {listing(sources)} is right"
+    # the operator selects this remedy with `fix --value-of` and one of the nodes in values_of
     remedy = replace(remedy, condition=condition, without_restart="", values_of=tuple(sources))
     sources_to_restart = [name for name in sources if not has_loaded(cluster, node_of(cluster, name), file)]
     if not sources_to_restart:
@@ -123,8 +123,9 @@ def as_choice(finding: Finding, changed: Collection[str], usual: Iterable[str], 
     if revert.action is None:
         return finding
     newer = f"The {verb(len(changed), 'file', 'files')} of {listing(changed)} {verb(len(changed), 'is', 'are')} newer"
+    revert_on_choice = replace(revert, is_choice=True, values_of=tuple(usual))
     return replace(
         finding,
         detail=f"{finding.detail} {newer}, so the change may be on purpose. Decide which value is right.",
-        remedies=(replace(revert, is_choice=True, values_of=tuple(usual)), *alternatives),
+        remedies=(revert_on_choice, *alternatives),
     )

@@ -95,12 +95,12 @@ def weight(cluster: Cluster, names: Iterable[str]) -> DataWeight:
     """Return how much data some nodes hold. The highest sequence of a stream on them counts as its messages."""
     nodes = tuple(names)
     user_streams = user_streams_on(cluster, nodes)
-    copies = Copies(cluster)
+    replicas = Copies(cluster)
     messages = 0
     for key in user_streams:
         stream = cluster.stream(key.account, key.name)
         if stream is not None:
-            last_sequences = [copy.last for copy in copies.of(stream).values() if copy.node in nodes]
+            last_sequences = [replica.last for replica in replicas.of(stream).values() if replica.node in nodes]
             messages += max(last_sequences, default=0)
     return DataWeight(user_streams=len(user_streams), all_streams=len(held_by(cluster, *nodes)), user_messages=messages)
 
@@ -114,8 +114,8 @@ def kept_and_foreign(cluster: Cluster) -> tuple[tuple[str, ...], tuple[str, ...]
     grouped = groups(operators, lambda operator: frozenset(operator.keys))
     if len(grouped) < 2:  # noqa: PLR2004 - one group is agreement
         return (), ()
-    kept = group_to_keep(cluster, grouped)
-    return kept, tuple(sorted(set(operators) - set(kept)))
+    nodes_to_keep = group_to_keep(cluster, grouped)
+    return nodes_to_keep, tuple(sorted(set(operators) - set(nodes_to_keep)))
 
 
 def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
@@ -129,9 +129,11 @@ def join_arguments(cluster: Cluster, primary: str) -> tuple[str, ...] | None:
         node.name: directory_argument(node) for node in cluster.nodes if node.directory and pod_of(node) is None
     }
     unread_nodes = nodes_with_unknown_data(cluster, directories)
-    if len(directories) < cluster.size or cluster.foreign_servers:
+    has_all_directories = len(directories) >= cluster.size
+    if not has_all_directories or cluster.foreign_servers:
         return None
-    if Prediction(cluster).assignments or unread_nodes:
+    has_assigned_streams = bool(Prediction(cluster).assignments)
+    if has_assigned_streams or unread_nodes:
         return None
     primary_directory = directories.pop(primary)
     return (primary_directory, *directories.values())
@@ -234,34 +236,51 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     unread_nodes = nodes_with_unknown_data(cluster, (*kept, *targets))
     if unread_nodes:
         return _read_stores(cluster, unread_nodes)
-    to_save = _streams_to_save(cluster, kept, targets)
-    emptied = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
-    if not emptied and not isinstance(node_of(cluster, source).nats_config, Seen):
-        # they were members of this cluster, so the files of the others may show that a smaller repair is enough
+    streams_to_save = _streams_to_save(cluster, kept, targets)
+    targets_losing_store = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
+    if not targets_losing_store and not isinstance(node_of(cluster, source).nats_config, Seen):
+        # all targets were members of this cluster, so the files of the source may show that a smaller repair is enough
         return find_out(cluster, [source], f"what {listing(targets)} must change")
     # a majority of empty stores would outvote the only copy of the data, so they get a copy before any of them starts
-    must_copy_storage = len(emptied) >= cluster.majority and bool(held_by(cluster, *kept))
+    must_copy_storage = len(targets_losing_store) >= cluster.majority and bool(held_by(cluster, *kept))
 
-    commands = list(_back_up(cluster, targets, to_save))
-    # each backup is on the first target that has the stream, and is checked there before the data is moved aside
-    unchecked_backups = set(to_save)
-    for name in targets:
-        node = node_of(cluster, name)
-        saved_here = unchecked_backups & held_streams(node)
-        unchecked_backups -= saved_here
-        commands += _replace_identity(cluster, source, node, to_save, saved_here, starts=not must_copy_storage)
+    commands = list(_back_up(cluster, targets, streams_to_save))
+    commands += _replace_identities(cluster, source, targets, streams_to_save, starts=not must_copy_storage)
     if must_copy_storage:
-        commands += _start_with_copies(cluster, source, emptied)
-    commands += _restore(cluster, source, targets, to_save)
-    commands += replicate_restored("Add the replicas", cluster, to_save)
+        commands += _start_with_copies(cluster, source, targets_losing_store)
+    commands += _restore(cluster, source, targets, streams_to_save)
+    commands += replicate_restored("Add the replicas", cluster, streams_to_save)
+
     order = ", one node at a time" if len(targets) > 1 and not must_copy_storage else ""
+    preconditions = []
+    if streams_to_save:
+        preconditions.append(f"Back up {plural(len(streams_to_save), 'stream')} of {listing(targets)}")
+    follow_ups = [ADAPT_COPY]
+    if must_copy_storage:
+        follow_ups.append(f"Copy the storage of {source}")
     return Remedy(
         f"Copy symphony.config and nats.config from {source} to {listing(targets)}{order}",
         tuple(commands),
         Risk.DISRUPTIVE,
-        preconditions=(f"Back up {plural(len(to_save), 'stream')} of {listing(targets)}",) if to_save else (),
-        follow_ups=(ADAPT_COPY, f"Copy the storage of {source}") if must_copy_storage else (ADAPT_COPY,),
+        preconditions=tuple(preconditions),
+        follow_ups=tuple(follow_ups),
     )
+
+
+def _replace_identities(
+    cluster: Cluster, source: str, targets: Iterable[str], saved: tuple[StreamKey, ...], *, starts: bool
+) -> Iterator[AnyStep]:
+    """Yield the steps that give the ``targets`` the identity of ``source``, one after the other.
+
+    Each of the ``saved`` streams has its backup on the first target that has the stream. The backup is checked there
+    before the data is moved aside. With ``starts``, each target starts before the next one stops.
+    """
+    unchecked_backups = set(saved)
+    for name in targets:
+        node = node_of(cluster, name)
+        saved_here = unchecked_backups & held_streams(node)
+        unchecked_backups -= saved_here
+        yield from _replace_identity(cluster, source, node, saved, saved_here, starts=starts)
 
 
 def _streams_to_save(cluster: Cluster, kept: tuple[str, ...], targets: tuple[str, ...]) -> tuple[StreamKey, ...]:
@@ -397,17 +416,18 @@ def _restore(cluster: Cluster, source: str, targets: Iterable[str], streams: Ite
     names_in_use = {(account_label(cluster, key.account), key.name) for key in held_by(cluster, source)}
     streams_by_node = {name: held_streams(node_of(cluster, name)) for name in targets}
     for key in streams:
-        holder = next(name for name, node_streams in streams_by_node.items() if key in node_streams)
+        backup_node = next(name for name, node_streams in streams_by_node.items() if key in node_streams)
         account_name = account_label(cluster, key.account)
         if (account_name, key.name) in names_in_use:
             yield from step(
-                f"Account {account_name} has another {key.name}. That of {holder} stays in its backup", node=holder
+                f"Account {account_name} has another {key.name}. That of {backup_node} stays in its backup",
+                node=backup_node,
             )
             continue
         names_in_use.add((account_name, key.name))
         yield from step(
             f"Restore, with credentials that {source} accepts for account {account_name}",
             restore_stream(cluster, key),
-            node=holder,
+            node=backup_node,
             account=key.account,
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 from symphony_doctor.api import Cluster, Doctor, Node, Operation, Prediction, Remedy, Risk, Seen, peer_id, pod_of
@@ -28,6 +29,15 @@ _NEW_HOST = "NEW-HOST"
 _SSH_LOGIN = re.compile(r"ssh://(?P<user>[^/@]+@)?[^/]*?(?P<port>:\d+)?/")
 
 
+class _Succession(NamedTuple):
+    """The nodes that take the places of lost peers of the meta group, and the nodes whose machines are lost."""
+
+    successors: list[Node]
+    without_raft_state: list[Node]
+    """those successors that still have streams, and get the store of the last intact node"""
+    unreachable: list[Node]
+
+
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
     """Return the remedy that replaces lost peers with `join --replace`; nothing if none is lost or `join` would refuse.
 
@@ -35,28 +45,15 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     or if it is one of the ``emptied`` nodes, whose disks are blank. For a peer without a successor, the command has a
     placeholder for a new host. ``loss`` is the cost: a statement about the data that would be lost.
     """
-    peers = stored_peers(cluster)
     # the peers that run and still have their stores
     members = voters(cluster)
-    missing_peers = peers - {peer_id(node.peer_name) for node in members}
+    missing_peers = stored_peers(cluster) - {peer_id(node.peer_name) for node in members}
     if not missing_peers or not _can_join_replace(members, len(missing_peers)):
         return ()
-
-    # each other node must be either a lost machine or a successor
-    non_members = [node for node in cluster.nodes if node not in members]
-    unreachable = [node for node in non_members if node.directory is not None and is_host_unreachable(cluster, node)]
-    successors = [node for node in non_members if node not in unreachable]
-    last = members[0] if unreachable and len(members) == 1 else None
-    torn = [node for node in successors if last and _is_on_host(node) and can_take_store_of(node, last)]
-    blank = [node for node in successors if node not in torn]
-    if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in blank):
+    succession = _find_succession(cluster, members, missing_peers, emptied)
+    if succession is None:
         return ()
-    vacancies = len(missing_peers) - len(successors)
-    if vacancies < 0:
-        return ()
-    successors += _added_later(cluster, members, missing_peers)[:vacancies]
-    if not successors and not unreachable:
-        return ()  # the peer was removed from the routes on purpose
+    successors, without_raft_state, unreachable = succession
 
     # join takes the directories of all nodes of the future cluster
     staying = _local_first(node for node in members if node not in successors)
@@ -66,47 +63,70 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
         model = unreachable[0] if unreachable else staying[-1]
         directories.append(_directory_on_host(host, model))
     lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing_peers)
-    remedy = _replacement(
-        lost_names, [node.name for node in successors], placeholders, is_any_unreachable=bool(unreachable)
-    )
-    refill = f"The Raft state of {listing(node.name for node in torn)} is gone, so the same command refills its store"
-    return (
-        replace(
-            remedy,
-            commands=(_join_command(cluster, directories, lost_names),),
-            costs=(*((loss,) if loss else ()), *((refill,) if torn else ())),
-        ),
-    )
+    successor_names = [node.name for node in successors]
+    remedy = _replacement(lost_names, successor_names, placeholders, is_any_unreachable=bool(unreachable))
+    costs = [loss] if loss else []
+    if without_raft_state:
+        names = listing(node.name for node in without_raft_state)
+        costs.append(f"The Raft state of {names} is gone, so the same command refills its store")
+    return (replace(remedy, commands=(_join_command(cluster, directories, lost_names),), costs=tuple(costs)),)
+
+
+def _find_succession(
+    cluster: Cluster, members: list[Node], missing_peers: frozenset[str], emptied: Collection[str]
+) -> _Succession | None:
+    """Decide which nodes take the places of the ``missing_peers``; ``None`` if the nodes do not fit a replacement.
+
+    ``members`` are the peers that run and still have their stores. Each other node must be either a lost machine or a
+    successor, and there must be no more successors than missing peers. ``emptied`` are nodes whose disks are blank.
+    """
+    non_members = [node for node in cluster.nodes if node not in members]
+    unreachable = [node for node in non_members if node.directory is not None and is_host_unreachable(cluster, node)]
+    successors = [node for node in non_members if node not in unreachable]
+    without_raft_state = []
+    if unreachable and len(members) == 1:
+        last_member = members[0]
+        without_raft_state = [node for node in successors if _is_on_host(node) and can_take_store_of(node, last_member)]
+    must_be_blank = [node for node in successors if node not in without_raft_state]
+    peers = stored_peers(cluster)
+    if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in must_be_blank):
+        return None
+    vacancies = len(missing_peers) - len(successors)
+    if vacancies < 0:
+        return None
+    successors += _members_added_later(cluster, members, missing_peers)[:vacancies]
+    if not successors and not unreachable:
+        return None  # the peer was removed from the routes on purpose
+    return _Succession(successors, without_raft_state, unreachable)
 
 
 def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
-    """Return the way out if peers that are down never return, while the others have a quorum, with what it loses.
+    """Return the remedy for peers that are down and never return, while the others have a quorum. It names the loss.
 
-    Peers that are no nodes any more are removed, and so is a single node if enough others remain. Otherwise new
-    machines replace them.
+    Peers that are no longer nodes are removed, and so is a single node if enough others remain. Otherwise new machines
+    replace them with `join --replace`, or new volumes for pods. If `join` cannot be used yet, the remedy asks to read
+    all nodes first.
     """
-    gone = [node for node in cluster.nodes if node.name in names]
+    lost_nodes = [node for node in cluster.nodes if node.name in names]
     staying = _local_first(node for node in cluster.nodes if node.name not in names)
-    peers = listing(names)
+    listed_names = listing(names)
     steps: tuple[Doctor, ...] = ()
     preconditions: tuple[str, ...] = ()
-    if not gone or (len(names) == 1 and len(staying) >= MIN_FAULT_TOLERANT):
-        title = f"Remove {peers} from the cluster"
-        has_reports = any(isinstance(node.server, Seen) for node in staying)
-        access = ("--temporary-keys",) if has_reports else ("--system-key", "--temporary-keys")
-        # the peer id stands for a name that looks like an option
-        arguments = [Prediction(cluster).peer(name) if name.startswith("-") else name for name in names]
-        steps = tuple(Doctor("remove-node", (name, *access)) for name in arguments)
-    elif _can_join_replace(staying, len(gone)):
-        hosts = _host_placeholders(len(gone))
-        title = f"Replace {peers} with {listing(hosts)}"
-        preconditions = (f"Install Symphony on {listing(hosts)}",)
-        directories = [*map(directory_argument, staying), *(_directory_on_host(host, staying[-1]) for host in hosts)]
-        steps = (_join_command(cluster, directories, [node.peer_name for node in gone]),)
+    can_spare_node = len(names) == 1 and len(staying) >= MIN_FAULT_TOLERANT
+    if not lost_nodes or can_spare_node:
+        title = f"Remove {listed_names} from the cluster"
+        steps = _removal_commands(cluster, names, staying)
+    elif _can_join_replace(staying, len(lost_nodes)):
+        new_hosts = _host_placeholders(len(lost_nodes))
+        title = f"Replace {listed_names} with {listing(new_hosts)}"
+        preconditions = (f"Install Symphony on {listing(new_hosts)}",)
+        directories = [directory_argument(node) for node in staying]
+        directories += [_directory_on_host(host, model=staying[-1]) for host in new_hosts]
+        steps = (_join_command(cluster, directories, [node.peer_name for node in lost_nodes]),)
     elif any(pod_of(node) for node in cluster.nodes):
-        title = f"Start {peers} with the same name on an empty volume"
+        title = f"Start {listed_names} with the same name on an empty volume"
     else:
-        title = f"Read all nodes, to get the arguments with which `join --replace` replaces {peers}"
+        title = f"Read all nodes, to get the arguments with which `join --replace` replaces {listed_names}"
         steps = (READ_ALL,)
     loss = removal_loss(cluster, names)
     return Remedy(
@@ -114,13 +134,23 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
         steps,
         Risk.DESTRUCTIVE,
         is_alternative=True,
-        condition=_are_lost(names),
+        condition=_permanently_lost_condition(names),
         preconditions=preconditions,
         costs=(f"Giving {verb(len(names), 'it', 'them')} up {loss}",),
     )
 
 
-def _are_lost(names: Sequence[str]) -> str:
+def _removal_commands(cluster: Cluster, names: Sequence[str], staying: Iterable[Node]) -> tuple[Doctor, ...]:
+    """Return a `remove-node` command for each name. ``staying`` are the nodes that remain."""
+    # without a report, the doctor has no access to the system account, and needs a signing key for it
+    has_server_reports = any(isinstance(node.server, Seen) for node in staying)
+    access_options = ("--temporary-keys",) if has_server_reports else ("--system-key", "--temporary-keys")
+    # the peer id stands for a name that looks like an option
+    arguments = [Prediction(cluster).peer(name) if name.startswith("-") else name for name in names]
+    return tuple(Doctor("remove-node", (argument, *access_options)) for argument in arguments)
+
+
+def _permanently_lost_condition(names: Sequence[str]) -> str:
     return f"{listing(names)} {verb(len(names), 'is', 'are')} permanently lost"
 
 
@@ -130,7 +160,9 @@ def removal_loss(cluster: Cluster, names: Sequence[str]) -> str:
     lost = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
     if not lost:
         return "can lose streams and consumers with one replica" if risks else "loses no stream or durable consumer"
-    return f"loses {'at least ' if len(lost) < len(risks) else ''}{listing(lost, most=3)}"
+    may_lose_more = len(lost) < len(risks)
+    qualifier = "at least " if may_lose_more else ""
+    return f"loses {qualifier}{listing(lost, most=3)}"
 
 
 def _can_join_replace(members: Collection[Node], missing_count: int) -> bool:
@@ -229,7 +261,7 @@ def _can_be_successor(
     return node.name in emptied or has_new_name or is_any_unreachable
 
 
-def _added_later(cluster: Cluster, members: Collection[Node], missing: frozenset[str]) -> list[Node]:
+def _members_added_later(cluster: Cluster, members: Collection[Node], missing: frozenset[str]) -> list[Node]:
     """Return the ``members`` of the meta group that seem to have been added by hand after some peers were lost.
 
     ``missing`` are the ids of the lost peers. A member that shares a stream with one of them is an original one; the
@@ -259,14 +291,16 @@ def _replacement(
         return Remedy(f"Fill {listing(successors)} from the other nodes", (), Risk.DISRUPTIVE, condition=condition)
     if not placeholders:
         title = f"Replace {listing(lost)} with {listing(successors)}"
-        return Remedy(title, (), Risk.DISRUPTIVE, condition=_are_lost(lost))
+        return Remedy(title, (), Risk.DISRUPTIVE, condition=_permanently_lost_condition(lost))
     # a peer that succeeds itself still has its machine
     absent = [name for name in lost if name not in successors]
     hosts = listing(placeholders)
     if not is_any_unreachable:
         title = f"Replace {listing(absent)} with {hosts}"
         installation = f"Install Symphony on {hosts}"
-        return Remedy(title, (), Risk.DISRUPTIVE, condition=_are_lost(absent), preconditions=(installation,))
+        return Remedy(
+            title, (), Risk.DISRUPTIVE, condition=_permanently_lost_condition(absent), preconditions=(installation,)
+        )
     machines = f"the {verb(len(absent), 'machine', 'machines')} of {listing(absent)}"
     title = f"Start {machines}, or replace {verb(len(absent), 'it if it is', 'them if they are')} lost"
     return Remedy(title, (), Risk.DISRUPTIVE, preconditions=(f"For a replacement, install Symphony on {hosts}",))

@@ -74,7 +74,8 @@ def set_ttl(mirror: StreamConfig, nanoseconds: int) -> Nats:
     settings of the mirror.
     """
     seconds = nanoseconds / timing.NANOSECONDS
-    ttl = f"{seconds:f}".rstrip("0").rstrip(".") + "s"
+    seconds_without_trailing_zeros = f"{seconds:f}".rstrip("0").rstrip(".")
+    ttl = f"{seconds_without_trailing_zeros}s"
     # the `kv edit` below passes --metadata, which could replace that of the mirror
     has_metadata = any(path.startswith("metadata.") for path, _ in mirror.settings)
     if is_plain_bucket(mirror) and not has_metadata:

@@ -59,9 +59,10 @@ def account_keys(node: Node) -> set[str]:
 def copy_accounts(heading: str, source: Node, target: Node, *, kept: Aside | None = None) -> tuple[AnyStep, ...]:
     """Return the commands that give a stopped node the account JWTs of another; nothing if that has none.
 
-    If ``kept`` is a path, the target's present JWTs are first moved there.
+    If ``kept`` is a backup path, the target's present JWTs are first moved there.
 
-    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup that
+    A server looks up the accounts of its streams when it starts, before it has routes. It does not repeat a lookup
+    that
     failed, so without the JWTs it can lack streams until its next start.
     """
     if not account_keys(source):
@@ -80,12 +81,12 @@ def beside_store(node: Node, store: str) -> str:
 
 
 def part_aside(node: Node, label: str) -> Aside:
-    """Return the path to which a directory in a node's store is moved aside. The ``label`` is part of its name."""
+    """Return the backup path for a directory that is moved out of a node's store. ``label`` is part of its name."""
     return Aside(f"{aside_base(node, store_of(node))}.{label}")
 
 
 def store_aside(node: Node) -> Aside:
-    """Return the directory that keeps a node's former store. Like a store_dir, it contains jetstream/."""
+    """Return the backup directory for a node's former store. Like a store_dir, it contains jetstream/."""
     base = aside_base(node, store_of(node))
     return Aside(f"{storage_of(node)}/storage" if base == store_of(node) else base)
 

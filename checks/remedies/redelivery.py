@@ -24,16 +24,16 @@ def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iter
     """
     consumer = reader.consumer
     retention_policy = retention.setting(reader.stream.config, "retention")
-    first = (*preconditions, login(cluster, consumer.account))
+    all_preconditions = (*preconditions, login(cluster, consumer.account))
     # a work queue does not keep acknowledged messages
-    repeated = "unfinished" if retention_policy == "workqueue" else "acknowledged"
-    costs = (f"The client also gets the {repeated} messages again",)
+    repeated_kind = "unfinished" if retention_policy == "workqueue" else "acknowledged"
+    costs = (f"The client also gets the {repeated_kind} messages again",)
     if consumer.stream.startswith(("-", "@")):
         # the nats CLI would take this name for an option or a file
         yield Remedy(
             f"Create consumer {consumer.name} again by hand",
             (consumer_info(consumer),),
-            preconditions=first,
+            preconditions=all_preconditions,
             costs=costs,
         )
         return
@@ -44,7 +44,7 @@ def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iter
             f"Reset consumer {consumer.name} to the first message of the stream",
             (_reset_command(reader),),
             Risk.DESTRUCTIVE,
-            preconditions=first,
+            preconditions=all_preconditions,
             costs=costs,
         )
         yield with_request(reset, "reset-consumer", consumer)
@@ -54,7 +54,7 @@ def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iter
             f"Delete consumer {consumer.name} and create it again with the same configuration",
             recreate_consumer(cluster, consumer),
             Risk.DESTRUCTIVE,
-            preconditions=first,
+            preconditions=all_preconditions,
             follow_ups=("Restart its client if that does not reconnect",),
             costs=costs,
         )
@@ -64,7 +64,7 @@ def deliver_again(cluster: Cluster, reader: Reader, *preconditions: str) -> Iter
         yield Remedy(
             "Create a second consumer that starts at the first message",
             (_second_consumer_command(reader),),
-            preconditions=first,
+            preconditions=all_preconditions,
             follow_ups=("Process the missed messages from it, and delete it",),
         )
 

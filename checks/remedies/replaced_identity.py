@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 
 from msgspec.structs import replace
@@ -43,62 +43,94 @@ _IDENTITY_PARTS = {
 
 
 def restore_identity(cluster: Cluster, identity: DataIdentity) -> tuple[Remedy, ...]:
-    """Return the remedy that restores the foreign files, from the best source. It restarts nothing.
+    """Return the remedies for configuration files that have another identity than the data.
 
-    If only the system account is new on all nodes, a second remedy lets the operator keep it.
+    The main one restores the files and restarts nothing. If `fix` knows no source for them, reading the files of the
+    other nodes comes first. If only the system account is new on all nodes, an alternative lets the operator keep it.
     """
     restore = _restore_files(cluster, identity)
-    reading = read_first(cluster, Kind.NATS_CONFIG, "whether they have the right identity")
-    if restore.action is None and reading:
-        return (*reading, restore)
+    read_other_files = read_first(cluster, Kind.NATS_CONFIG, "whether they have the right identity")
+    if restore.action is None and read_other_files:
+        return (*read_other_files, restore)
     names = tuple(identity.foreign_files)
-    move = move_meta_group(cluster, identity, names) if len(names) == cluster.size else None
-    if move is None:
+    are_all_nodes_affected = len(names) == cluster.size
+    keep_new_account = move_meta_group(cluster, identity, names) if are_all_nodes_affected else None
+    if keep_new_account is None:
         return (restore,)
     condition = "you have changed system_account on purpose"
-    return restore, replace(move, condition=condition, is_choice=True, is_alternative=True, values_of=names)
+    return restore, replace(keep_new_account, condition=condition, is_choice=True, is_alternative=True, values_of=names)
 
 
 def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
-    """Return the remedy that takes the identity from another node, else from a backup, else from the operator."""
+    """Return the remedy that puts the identity of the data back into the configuration files that have another one.
+
+    `fix` takes it from a node with intact files, else from the newest backup that has it. Otherwise the operator must
+    find an earlier version of the files.
+    """
     files_by_node = identity.foreign_files
-    files = sorted(set(chain.from_iterable(files_by_node.values())), reverse=True)
-    # pods that share a Secret need only one edit
-    objects = {name: object_with_config(node_of(cluster, name)) for name in files_by_node}
-    node_by_place = {objects[name] or name: name for name in reversed(list(files_by_node))}
-    is_mounted = all(objects.values())
-    place = f"of {listing(sorted(node_by_place))}" if is_mounted else f"on {listing(files_by_node)}"
-    goal = f"Restore the identity in {listing(files)} {place}"
-    heading = "Restore " + ", and ".join(_IDENTITY_PARTS[file] for file in files)
-    edits = tuple(Edit(files_by_node[name], node=name, heading=heading) for name in sorted(node_by_place.values()))
-    # a server that runs with the other identity can be repaired only afterwards
-    follow_ups = ("ID009",) if identity.foreign_servers else ()
+    # the object of Kubernetes, such as a Secret, from which a pod mounts its files
+    object_by_node = {name: object_with_config(node_of(cluster, name)) for name in files_by_node}
+    is_mounted = all(object_by_node.values())
+    node_by_place = _first_node_by_place(object_by_node)
+    places = f"of {listing(sorted(node_by_place))}" if is_mounted else f"on {listing(files_by_node)}"
+    goal = f"Restore the identity in {listing(_file_names(files_by_node))} {places}"
+    edits = _identity_edits(files_by_node, sorted(node_by_place.values()))
+    # a server that runs with the other identity can be repaired only afterwards, when ID009 reports it
+    later_checks = ("ID009",) if identity.foreign_servers else ()
     if identity.intact_nodes:
         source = identity.intact_nodes[0]
         title = f"{goal} from {source}"
-        return Remedy(title, edits, action=RESTORE_IDENTITY, parameters=(("from", source),), brings=follow_ups)
+        return Remedy(title, edits, action=RESTORE_IDENTITY, parameters=(("from", source),), brings=later_checks)
 
     system_account = identity.system_account
     backups = _backups_with_identity(cluster, system_account)
+    # `fix` changes no object of Kubernetes, so it cannot restore mounted files from a backup
     if not backups or system_account is None or is_mounted:
-        search = (f"Find files with system_account {system_account}", _about_backups(cluster, is_mounted=is_mounted))
-        title = f"{goal} from an earlier version of your deployment"
-        return Remedy(title, edits, preconditions=search if system_account else ())
+        search_hints: tuple[str, ...] = ()
+        if system_account:
+            backup_hint = _backup_hint(cluster, is_mounted=is_mounted)
+            search_hints = (f"Find files with system_account {system_account}", backup_hint)
+        return Remedy(f"{goal} from an earlier version of your deployment", edits, preconditions=search_hints)
     directory = cluster.backups.get().directory
-    secret = (
-        "its key ready: `fix` needs --key FILE" if backups[0].needs_key else "its passphrase ready: `fix` asks for it"
-    )
+    newest_backup = backups[0]
+    if newest_backup.needs_key:
+        precondition = "Have its key ready: `fix` needs --key FILE"
+    else:
+        precondition = "Have its passphrase ready: `fix` asks for it"
     return Remedy(
         f"{goal} from a backup in {directory}",
         edits,
         action=RESTORE_SAVED_IDENTITY,
         parameters=(("backups", directory),),
-        preconditions=(f"Have {secret}",),
-        brings=follow_ups,
+        preconditions=(precondition,),
+        brings=later_checks,
     )
 
 
-def _about_backups(cluster: Cluster, *, is_mounted: bool) -> str:
+def _first_node_by_place(object_by_node: Mapping[str, str]) -> dict[str, str]:
+    """Return one node for each place that has configuration files: an object of Kubernetes, or else the node itself.
+
+    Pods that share an object, such as a Secret, need only one edit, so only the first of them is returned.
+    """
+    node_by_place: dict[str, str] = {}
+    for name, kubernetes_object in object_by_node.items():
+        node_by_place.setdefault(kubernetes_object or name, name)
+    return node_by_place
+
+
+def _file_names(files_by_node: Mapping[str, tuple[str, ...]]) -> list[str]:
+    """Return the distinct names of the files, symphony.config before nats.config."""
+    return sorted(set(chain.from_iterable(files_by_node.values())), reverse=True)
+
+
+def _identity_edits(files_by_node: Mapping[str, tuple[str, ...]], names: Iterable[str]) -> tuple[Edit, ...]:
+    """Return for each of the nodes ``names`` the edit that restores the identity in its files."""
+    heading = "Restore " + ", and ".join(_IDENTITY_PARTS[file] for file in _file_names(files_by_node))
+    return tuple(Edit(files_by_node[name], node=name, heading=heading) for name in names)
+
+
+def _backup_hint(cluster: Cluster, *, is_mounted: bool) -> str:
+    """Return a sentence on whether, and how, a backup can supply the lost configuration files."""
     if is_mounted:
         # `fix` changes no object of Kubernetes
         return "If a backup has them, write them to an empty directory with `backup restore-node`"
@@ -124,15 +156,17 @@ def move_meta_group(cluster: Cluster, identity: DataIdentity, names: tuple[str, 
     """
     nodes = [node_of(cluster, name) for name in names]
     old_accounts = {former_system_account(node) for node in nodes}
-    if None in old_accounts or not all(map(identity.accepts_all_data, nodes)):
+    have_all_changed = None not in old_accounts
+    if not have_all_changed or not all(map(identity.accepts_all_data, nodes)):
         return None
     new_accounts = {configured_system_account(node.nats_config.get()) for node in nodes}
-    if len(old_accounts) != 1 or len(new_accounts) != 1:
+    is_same_change_everywhere = len(old_accounts) == 1 and len(new_accounts) == 1
+    if not is_same_change_everywhere:
         return None
     old_account = old_accounts.pop() or ""
     new_account = new_accounts.pop() or ""
     if not is_account_key(old_account) or not is_account_key(new_account):
-        return None
+        return None  # both become parts of paths below
 
     moves: list[AnyStep] = []
     for node in nodes:
@@ -156,7 +190,12 @@ def _rename_account_directory(node: Node, old_account: str, new_account: str) ->
 
 
 def restart_with_own_identity(cluster: Cluster, identity: DataIdentity) -> Remedy:
-    """Return the remedy that restarts the servers that have another identity, without what they have stored for it."""
+    """Return the remedy for servers that run with another identity than that of their data.
+
+    It stops them, moves aside the accounts that they have stored for the other identity, and starts them again. If
+    the
+    files of one of them are still wrong, the remedy only waits for the repair of these files (ID008).
+    """
     names = identity.foreign_servers
     if not identity.foreign_files.keys().isdisjoint(names):
         return Remedy(f"Let `fix` restart {listing(names)}", (), after=("ID008",))

@@ -86,8 +86,8 @@ def _give_identity(node: Node, source: str) -> Iterator[AnyStep]:
 def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, also_start: Iterable[str] = ()) -> Remedy:
     """Return the remedy that copies the store of ``source`` to the ``targets``, and then starts all of these nodes.
 
-    A target keeps the streams that the source lacks. One without streams also gets the account JWTs that it lacks, and
-    one without nats.config gets the configuration. ``also_start`` are further stopped nodes that start with them.
+    No node starts before all copies have succeeded, because nodes with empty stores would outvote the data. A target
+    without nats.config also gets the configuration. ``also_start`` are further stopped nodes that start with them.
     """
     source_node = cluster.node(source)
     target_nodes = [node for node in map(cluster.node, targets) if node is not None]
@@ -95,33 +95,35 @@ def copy_storage(cluster: Cluster, source: str, targets: Iterable[str], *, also_
     commands = [*step("1. Stop these nodes", *on_each((*target_names, source), STOP))]
     for node in target_nodes:
         if source_node is not None:
-            commands += step(
-                f"2. Copy the storage to {node.name}",
-                *copy_store(source_node, node, has_store=isinstance(node.store, Seen)),
-            )
-            # the source need not have a replica of every stream of this node
-            commands += _keep_streams(cluster, node, source)
-            has_only_some_jwts = account_keys(node) < account_keys(source_node)
-            if has_only_some_jwts and (awaits_copy(node) or not held_streams(node)):
-                old_jwts_path = Aside(accounts_of(node)) if isinstance(node.account_files, Seen) else None
-                commands += copy_accounts(
-                    f"2. Copy the account JWTs to {node.name}", source_node, node, kept=old_jwts_path
-                )
+            commands += _copy_data(cluster, source_node, node)
         commands += _give_identity(node, source)
         if awaits_copy(node):
+            # an interrupted copy has left a marker file, which keeps the node from starting
             commands += step(f"3. Only if its copy succeeded: allow {node.name} to start", move_marker_aside(node))
-    commands += step(
-        # nodes with empty stores would outvote the data
-        "4. Only if all copies succeeded: start all nodes",
-        *on_each((source, *target_names), PREPARED_START),
-        *on_each(also_start, START),
-    )
+    starts = (*on_each((source, *target_names), PREPARED_START), *on_each(also_start, START))
+    commands += step("4. Only if all copies succeeded: start all nodes", *starts)
     commands += step("5. Wait until the cluster is healthy", WAIT)
     return Remedy(
         f"Copy the storage of {source} to {listing(target_names)} before any of them starts",
         tuple(commands),
         Risk.DISRUPTIVE,
     )
+
+
+def _copy_data(cluster: Cluster, source: Node, target: Node) -> Iterator[AnyStep]:
+    """Yield the steps that replace the store of ``target`` with that of ``source``.
+
+    The target keeps the streams that the source lacks. If it has no streams, or an unfinished copy, it also gets the
+    account JWTs of the source, provided that it has only some of them.
+    """
+    copy_steps = copy_store(source, target, has_store=isinstance(target.store, Seen))
+    yield from step(f"2. Copy the storage to {target.name}", *copy_steps)
+    # the source need not have a replica of every stream of the target
+    yield from _keep_streams(cluster, target, source.name)
+    has_only_some_jwts = account_keys(target) < account_keys(source)
+    if has_only_some_jwts and (awaits_copy(target) or not held_streams(target)):
+        backup_path = Aside(accounts_of(target)) if isinstance(target.account_files, Seen) else None
+        yield from copy_accounts(f"2. Copy the account JWTs to {target.name}", source, target, kept=backup_path)
 
 
 def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep]:
@@ -134,15 +136,15 @@ def _keep_streams(cluster: Cluster, node: Node, source: str) -> Iterator[AnyStep
     source_node = cluster.node(source)
     if source_node is None:
         return
-    origins: dict[StreamKey, str | Aside] = dict.fromkeys(held_streams(node), store_aside(node))
-    replaced = node.store.value.replaced if isinstance(node.store, Seen) else None
-    if replaced is not None:
-        for position in replaced.streams:
-            origins.setdefault(StreamKey(position.account, position.stream), parent(replaced.path))
-    for key in sorted(origins.keys() - held_streams(source_node)):
+    backup_by_stream: dict[StreamKey, str | Aside] = dict.fromkeys(held_streams(node), store_aside(node))
+    earlier_backup = node.store.value.replaced if isinstance(node.store, Seen) else None
+    if earlier_backup is not None:
+        for position in earlier_backup.streams:
+            backup_by_stream.setdefault(StreamKey(position.account, position.stream), parent(earlier_backup.path))
+    for key in sorted(backup_by_stream.keys() - held_streams(source_node)):
         yield from step(
             f"3. Restore the streams of {node.name} that {source} does not have",
-            CopyFiles(origins[key], to=node.name, target=storage, members=stream_directories(key)),
+            CopyFiles(backup_by_stream[key], to=node.name, target=storage, members=stream_directories(key)),
             node=node.name,
         )
 
@@ -155,7 +157,10 @@ def can_replace_others(cluster: Cluster, name: str) -> bool:
 
 
 def copy_meta_state(source: Node, targets: Iterable[Node]) -> Remedy:
-    """Return the remedy that replaces the damaged meta group state of the ``targets`` with that of ``source``."""
+    """Return the remedy that replaces the damaged meta group state of the ``targets`` with that of ``source``.
+
+    The targets are down. The source stops too while its state is copied. The damaged state is moved aside.
+    """
     target_nodes = tuple(targets)
     names = tuple(node.name for node in target_nodes)
     commands = [*step(f"1. Stop {source.name}, because the other nodes are down", STOP, node=source.name)]

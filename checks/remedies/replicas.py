@@ -67,9 +67,11 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
         Risk.DISRUPTIVE,
         preconditions=(f"Do not replace or remove {verb(len(names), 'this node', 'these nodes')} yet",),
     )
-    # a pod cannot start while the template of its StatefulSet is wrong
+    # a pod cannot start while the template of its StatefulSet is wrong, which K8011 reports
     causes = frozenset(("K8011", name) for name in names if namespace_of(cluster, name))
-    return with_blocker(remedy, Blocker((), causes)) if causes else remedy
+    if not causes:
+        return remedy
+    return with_blocker(remedy, Blocker((), causes))
 
 
 def _replicate(
@@ -183,60 +185,61 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
 
 
 def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
-    """Return the next remedies for a node with diverged replicas.
+    """Return the next remedies for a node with diverged replicas; nothing if no repair is possible now.
 
-    ``copies`` compares the replicas of all streams. Each vote divides those of one diverged stream into the ones to
-    keep and the ``odd`` ones. A new replica gets its messages from the leader, so a kept copy must lead first. In order
-    of preference:
+    ``copies`` compares the replicas of all streams. ``votes`` has a replica choice for each diverged stream: which
+    replicas to keep, and which are diverged (``odd``). A new replica gets its messages from the leader, so a replica to
+    keep must lead first. In order of preference:
 
     1. The node fetches all these streams again, if no leader must be moved and no other stream is endangered. None
        of them may have interest retention.
-    2. Move the leaders whose copies are not kept.
+    2. Move the leaders whose replicas are not kept.
     3. Scale each stream down and back.
 
-    The first and the third need a quorum without this node, and its system account. If none applies, return nothing.
+    The first and the third need a quorum without this node, and its system account.
     """
-    wrongly_led = [vote for vote in votes if not vote.is_leader_kept]
-    # if the node leads and only its copy differs, stopping it is enough to get a good leader
-    needs_step_down = any(len(vote.odd) > 1 for vote in wrongly_led)
+    wrongly_led = [choice for choice in votes if not choice.is_leader_kept]
+    # if the node leads and only its replica differs, stopping it is enough to get a good leader
+    needs_step_down = any(len(choice.odd) > 1 for choice in wrongly_led)
+    streams = [choice.stream for choice in votes]
     # a server that starts without an interest stream can drop its messages again, before it has the consumers
-    has_interest = any(retention.setting(vote.stream.config, "retention") == "interest" for vote in votes)
+    has_interest = any(retention.setting(stream.config, "retention") == "interest" for stream in streams)
     may_fetch = not needs_step_down and not has_interest
-    if may_fetch and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, votes):
+    if may_fetch and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, streams):
         # a leader whose Raft log is newer than its messages sends a new replica nothing; scaling makes a new log
-        fallbacks = () if wrongly_led else (refill(cluster, votes[0].stream),)
-        return fetch_again(cluster, node, [vote.stream for vote in votes]), *fallbacks
+        fallbacks = () if wrongly_led else (refill(cluster, streams[0]),)
+        return fetch_again(cluster, node, streams), *fallbacks
     if wrongly_led:
         return tuple(_move_leaders(cluster, wrongly_led[:_MAX_REMEDIES]))
     if not _can_fetch(cluster, node):
         return ()
-    # one stream at a time, because discarding the node's Raft logs would lose the best copy of another stream
-    return tuple(refill(cluster, vote.stream) for vote in votes[:_MAX_REMEDIES])
+    # one stream at a time, because discarding the node's Raft logs would lose the best replica of another stream
+    return tuple(refill(cluster, stream) for stream in streams[:_MAX_REMEDIES])
 
 
-def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> bool:
-    """Tell whether discarding the Raft logs of a node endangers only the diverged streams in ``votes``.
+def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, diverged: list[Stream]) -> bool:
+    """Tell whether discarding the Raft logs of a node endangers only the ``diverged`` streams.
 
     ``copies`` compares the replicas of all streams. It reports a conflict if a discarded one has messages that would be
     lost.
     """
-    diverged = {(vote.stream.account, vote.stream.name) for vote in votes}
+    diverged_keys = {(stream.account, stream.name) for stream in diverged}
     cost = copies.cost((_discard_replicas(cluster, node),))
-    return all((conflict.stream.account, conflict.stream.name) in diverged for conflict in cost.conflicts)
+    return all((conflict.stream.account, conflict.stream.name) in diverged_keys for conflict in cost.conflicts)
 
 
-def _move_leaders(cluster: Cluster, votes: list[Vote]) -> Iterator[Remedy]:
+def _move_leaders(cluster: Cluster, choices: list[Vote]) -> Iterator[Remedy]:
     """Yield a remedy for each diverged stream that makes a replica with the right messages its leader.
 
-    That is the first current one among the copies that the stream's vote keeps. A stream without one is skipped.
+    That is the first current one among the replicas that its choice keeps. A stream without one is skipped.
     """
-    for vote in votes:
-        candidates = [copy.node for copy in vote.kept if copy.is_current]
+    for choice in choices:
+        candidates = [replica.node for replica in choice.kept if replica.is_current]
         if not candidates:
             continue
         new_leader = cluster.node(candidates[0])
         if new_leader is not None:
-            yield _lead(cluster, vote.stream, new_leader)
+            yield _lead(cluster, choice.stream, new_leader)
 
 
 def _lead(cluster: Cluster, stream: Stream, node: Node) -> Remedy:

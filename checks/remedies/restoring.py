@@ -36,26 +36,29 @@ def restore_from_backup(cluster: Cluster, streams: Iterable[StreamKey], *, repla
             backups[key] = backup
 
     # without any known backup, the commands have a placeholder for the directory
-    restored = list(backups) if backups else keys
-    commands: list[AnyStep] = [_restore_command(cluster, key, backups.get(key)) for key in restored[:_MAX_COMMANDS]]
-    if len(restored) > _MAX_COMMANDS:
-        commands += step(f"Restore the other {len(restored) - _MAX_COMMANDS} streams in the same way")
+    to_restore = list(backups) if backups else keys
+    commands: list[AnyStep] = [_restore_command(cluster, key, backups.get(key)) for key in to_restore[:_MAX_COMMANDS]]
+    if len(to_restore) > _MAX_COMMANDS:
+        commands += step(f"Restore the other {len(to_restore) - _MAX_COMMANDS} streams in the same way")
     risk = Risk.DESTRUCTIVE if replaces else Risk.SAFE
     if not backups:
         # "another" if the doctor has read backups, and none has these streams
-        backup_words = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
-        title = f"Restore {_names(keys)} from {backup_words}, if you have one, with its directory as {_ANY_DIRECTORY}"
+        source = "another backup" if isinstance(cluster.backups, Seen) else "a backup"
+        title = f"Restore {_list_names(keys)} from {source}, if you have one, with its directory as {_ANY_DIRECTORY}"
         return Remedy(title, tuple(commands), risk)
-    times = {backup.started_at for backup in backups.values()}
-    source = f"the backup of {time_words(*times)}" if len(times) == 1 else "the newest backups that have them"
+
+    backup_times = {backup.started_at for backup in backups.values()}
+    is_one_backup = len(backup_times) == 1
+    source = f"the backup of {time_words(*backup_times)}" if is_one_backup else "the newest backups that have them"
+    follow_ups: tuple[str, ...] = ()
     unsaved = [key for key in keys if key not in backups]
-    rest = f"Look for another copy: {_names(unsaved)} {verb(len(unsaved), 'is', 'are')} not in the backups"
-    return Remedy(
-        f"Restore {_names(backups)} from {source}", tuple(commands), risk, follow_ups=(rest,) if unsaved else ()
-    )
+    if unsaved:
+        is_or_are = verb(len(unsaved), "is", "are")
+        follow_ups = (f"Look for another copy: {_list_names(unsaved)} {is_or_are} not in the backups",)
+    return Remedy(f"Restore {_list_names(backups)} from {source}", tuple(commands), risk, follow_ups=follow_ups)
 
 
-def _names(streams: Iterable[StreamKey]) -> str:
+def _list_names(streams: Iterable[StreamKey]) -> str:
     """List the first few distinct names of some streams, for a title."""
     return listing(dict.fromkeys(key.name for key in streams), _MAX_NAMES)
 

@@ -26,7 +26,8 @@ def correct_route(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
     if len(candidates) != 1:
         return None
     target = candidates[0]
-    for address in _working_addresses(cluster, target) or _pod_address(cluster, target, route):
+    right_addresses = _working_addresses(cluster, target) or _pod_address(cluster, target, route)
+    for address in right_addresses:
         if address != route.address:
             return _replace_route(nodes, route.address, address)
     if not candidates_on_host:
@@ -58,7 +59,7 @@ def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
     route gets the target's port. Return ``None`` unless the ports are proven to mismatch.
     """
     host, _, port = route.address.rpartition(":")
-    target_port = _port(target)
+    target_port = _running_or_written_port(target)
     # a container or a NAT can forward one port to another
     may_be_forwarded = isinstance(target.pod, Seen) or setting_of(target, "cluster.advertise") is not None
     if not target.is_up or may_be_forwarded:
@@ -67,7 +68,11 @@ def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ..
         return None
     is_port_free = isinstance(route.probe, Missing) and route.probe.reason is Reason.REFUSED
     if is_port_free:
-        other_ports = {str(_port(node)) for node in cluster.nodes if node is not target and _port(node)}
+        other_ports = {
+            str(_running_or_written_port(node))
+            for node in cluster.nodes
+            if node is not target and _running_or_written_port(node)
+        }
         if other_ports == {port}:
             # all other nodes listen on this port, so the target is the one that differs
             return _set_route_port(target, port)
@@ -108,10 +113,13 @@ def _working_addresses(cluster: Cluster, target: Node) -> list[str]:
 
 
 def _pod_address(cluster: Cluster, target: Node, route: ConfiguredRoute) -> list[str]:
-    """Return the route address that a StatefulSet gives a node; none if ``route`` has it, with the cluster's domain."""
+    """Return a list with the route address that a StatefulSet gives the pod of ``target``.
+
+    The list is empty if that address is unknown, or if ``route`` already has it, followed by the cluster's domain.
+    """
     stateful_set = stateful_set_of(cluster)
     pod = pod_name_of(cluster, target)
-    port = _port(target)
+    port = _running_or_written_port(target)
     if stateful_set is None or not stateful_set.service_name or not pod or port is None:
         return []
     host = f"{pod}.{stateful_set.service_name}.{stateful_set.namespace}.svc"
@@ -129,7 +137,7 @@ def _known_hosts(cluster: Cluster, node: Node) -> set[str]:
     return {*route_hosts, host_of(client_address), *ssh_hosts}
 
 
-def _port(node: Node) -> int | None:
+def _running_or_written_port(node: Node) -> int | None:
     """Return the route port of a node: that of its server, else that in its file."""
     running_port = route_port(node)
     if running_port:

@@ -106,8 +106,8 @@ def _if_it_fits(remedy: Remedy, goal: str, verdict: Verdict) -> Remedy:
     if verdict.fits:
         return remedy
     if shortages := _shortages(verdict):
-        first = tuple(f"Make room for the replicas: {shortage}" for shortage in shortages)
-        return replace(remedy, title=goal, commands=(), preconditions=first)
+        preconditions = tuple(f"Make room for the replicas: {shortage}" for shortage in shortages)
+        return replace(remedy, title=goal, commands=(), preconditions=preconditions)
     return replace(remedy, title=f"{goal} with the doctor, which first checks that the replicas fit", commands=())
 
 

@@ -41,16 +41,16 @@ def rename_keeping_copies(cluster: Cluster, node: Node, server_name: str, stream
     for stream in streams:
         directory = f"/{stream.account}/streams/{stream.name}"
         moves.append(MoveAside(store + directory, Aside(destination, directory)))
-    copies = verb(len(streams), "copy", "copies")
-    configured = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
+    copy_or_copies = verb(len(streams), "copy", "copies")
+    configured_name = node.nats_config.value.server_name if isinstance(node.nats_config, Seen) else None
     # the wrong name can come from a unit or a file that is corrected already
-    is_set = configured is not None and configured.value == server_name
-    edits = () if is_set else (edit_file("nats.config", SettingChange("server_name", "set", server_name)),)
+    has_right_name = configured_name is not None and configured_name.value == server_name
+    edits = () if has_right_name else (edit_file("nats.config", SettingChange("server_name", "set", server_name)),)
     return Remedy(
-        f"Move the second {copies} of {names} on {node.name} aside, and then set server_name to {server_name}",
+        f"Move the second {copy_or_copies} of {names} on {node.name} aside, and then set server_name to {server_name}",
         (
             *step(f"1. Stop {node.name}", STOP, node=node.name),
-            *step(f"2. Move its {copies} aside", *moves, node=node.name),
+            *step(f"2. Move its {copy_or_copies} aside", *moves, node=node.name),
             *step("3. Rename the server, and start it", *edits, PREPARED_START, node=node.name),
             *step("4. Wait until the cluster is healthy", WAIT),
         ),

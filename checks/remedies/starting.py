@@ -58,32 +58,29 @@ _CONFIGURATION = "nats.config"
 
 
 def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
-    """Return at most one remedy that gets some nodes running again, and the restart in case a resumption fails.
+    """Return at most one remedy that gets some nodes running again. If it resumes hung servers, add their restart.
 
-    It skips a node whose configuration, unit, file permissions or shared store prevent a start, because those are
-    repaired first. It only waits for a server that still loads its streams.
+    It skips a node that needs another repair before it can start. It only waits for a server that still loads its
+    streams, and for pods that Kubernetes has yet to create.
 
     A node is torn if its store lacks files of some streams. Such nodes are skipped while an intact one can start. If
     only torn nodes remain, the first that can be rebuilt from its peers gets that remedy; if none can, they are
     started.
     """
     down = [node for node in map(cluster.node, nodes) if node is not None]
-    # Kubernetes will not create a pod beyond spec.replicas; K8010 has the remedy
-    dropped = {pod.node for pod in dropped_pods(cluster)}
-    if down and dropped.issuperset(node.name for node in down):
-        return ()
+    scaled_down_names = {pod.node for pod in dropped_pods(cluster)}
+    if down and scaled_down_names.issuperset(node.name for node in down):
+        return ()  # Kubernetes will not create a pod beyond spec.replicas; K8010 has the remedy
     if down and all(map(has_no_pod, down)):
         return (Remedy(f"Wait until Kubernetes has created {listing(node.name for node in down)}", (WAIT_UP,)),)
     down = [node for node in down if not has_no_pod(node)]
-    loading = [node.name for node in down if node.loading]
-    startable = [node for node in down if node.name not in loading and not cannot_start(node) and not denied_data(node)]
-    startable = [node for node in startable if not unit_obstacle(cluster, node) and not refused_system_account(node)]
-    startable = [node for node in startable if not store_sharers(node, cluster.nodes)]
-    # a blank node would only show the setup wizard
-    startable = [node for node in startable if not is_unusable(node.symphony_config)] or startable
+    loading_names = [node.name for node in down if node.loading]
+    startable = _startable_nodes(cluster, [node for node in down if node.name not in loading_names])
+
     damages = StoreDamages(cluster)
     torn = [node for node in startable if damages.of(node).streams]
-    if len(torn) < len(startable):
+    can_intact_node_start = len(torn) < len(startable)
+    if can_intact_node_start:
         startable = [node for node in startable if node not in torn]
     else:
         for node in torn:
@@ -91,15 +88,40 @@ def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
             if remedy is not None:
                 return (remedy,)
     remedies = list(_start_remedies(cluster, startable))
-    if loading:
-        remedies.append(wait_until_loaded(loading))
-    merged = together(*remedies)
-    steps = merged[0].commands if merged else ()
-    resumed = [step.node for step in steps if isinstance(step, Resume) and step.node]
-    if not resumed:
-        return merged
-    fallback = _restart_hung(resumed, condition=f"{verb(len(resumed), 'it still does', 'they still do')} not respond")
-    return *merged, replace(fallback, is_alternative=True)
+    if loading_names:
+        remedies.append(wait_until_loaded(loading_names))
+    return _with_restart_as_fallback(together(*remedies))
+
+
+def _startable_nodes(cluster: Cluster, nodes: list[Node]) -> list[Node]:
+    """Return those ``nodes`` whose configuration, unit, file permissions and store allow a start.
+
+    A node without a usable symphony.config would only show the setup wizard, so it counts only if no other node does.
+    """
+    startable = []
+    for node in nodes:
+        needs_repair_first = (
+            cannot_start(node)
+            or denied_data(node)
+            or unit_obstacle(cluster, node)
+            or refused_system_account(node)
+            or store_sharers(node, cluster.nodes)
+        )
+        if not needs_repair_first:
+            startable.append(node)
+    configured = [node for node in startable if not is_unusable(node.symphony_config)]
+    return configured or startable
+
+
+def _with_restart_as_fallback(remedies: tuple[Remedy, ...]) -> tuple[Remedy, ...]:
+    """Return ``remedies``, with an alternative that restarts the hung servers which the first one tries to resume."""
+    steps = remedies[0].commands if remedies else ()
+    resumed_names = [step.node for step in steps if isinstance(step, Resume) and step.node]
+    if not resumed_names:
+        return remedies
+    condition = f"{verb(len(resumed_names), 'it still does', 'they still do')} not respond"
+    fallback = _restart_hung(resumed_names, condition=condition)
+    return *remedies, replace(fallback, is_alternative=True)
 
 
 def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
@@ -119,24 +141,29 @@ def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
         failed = [node for node in failed if node not in with_damaged_meta]
 
     # plain starts and restarts come before the manual repairs, because they may restore the quorum
-    others = [node for node in nodes if node.name not in fatal_lines]
-    hung = [node.name for node in others if hangs(node)]
-    without_server = [node.name for node in others if runs_without_server(node) and node.name not in hung]
+    without_fatal_line = [node for node in nodes if node.name not in fatal_lines]
+    hung = [node.name for node in without_fatal_line if hangs(node)]
+    without_server = [node.name for node in without_fatal_line if runs_without_server(node) and node.name not in hung]
     # an empty node votes for any peer, so those with data start first
-    in_start_order = [node.name for node in sorted(others, key=has_lost_store)]
+    in_start_order = [node.name for node in sorted(without_fatal_line, key=has_lost_store)]
     stopped = [name for name in in_start_order if name not in {*hung, *without_server}]
     if stopped:
         yield start(stopped)
     if without_server:
         yield restart(sorted(without_server, key=in_start_order.index), "Symphony runs, but has not started NATS")
     if hung:
-        yield _revive(cluster, [node for node in others if node.name in hung])
+        yield _revive(cluster, [node for node in without_fatal_line if node.name in hung])
     for node in failed:
         yield start_after_repair(node, fatal_lines[node.name])
 
 
 def _revive(cluster: Cluster, hung: list[Node]) -> Remedy:
-    """Return what `fix` tries first for servers that hang. It resumes them if their memory may be needed."""
+    """Return the first remedy to try for servers that hang.
+
+    They are restarted if the other nodes have a quorum and nothing in their memory would be lost. Otherwise the
+    remedy
+    tries to resume them, in case they are only suspended. For pods, it leaves that attempt to the operator.
+    """
     names = [node.name for node in hung]
     has_quorum = sum(node.is_up for node in cluster.nodes) >= cluster.majority
     if has_quorum and not lost_with(cluster, Operation.RESTART, names):
@@ -226,10 +253,10 @@ def preparation(node: Node, fatal: FatalLine) -> _Preparation:
             return _permission_preparation(node, fatal)
         case FatalReason.ADDRESS_IN_USE:
             port = fatal.port
-            port_words = f"port {port}" if port else "the port"
+            port_text = f"port {port}" if port else "the port"
             port_filter = ("sport", "=", f":{port}") if port else ()
             return (
-                f"Stop the process that uses {port_words} on {name}, or set another port in {_CONFIGURATION}",
+                f"Stop the process that uses {port_text} on {name}, or set another port in {_CONFIGURATION}",
                 (Inspect(("ss", "-ltnp", *port_filter), as_root=True),),
             )
         case FatalReason.FOREIGN_ADDRESS:
@@ -325,12 +352,15 @@ def _permission_preparation(node: Node, fatal: FatalLine) -> _Preparation:
 
 
 def _without_links(node: Node, store_dir: str, store: str) -> tuple[str, str]:
-    """Return the real paths of a store_dir and its store, as far as they are known. A change of owners needs them."""
+    """Return the real paths of a store_dir and its store, as far as they are known. A change of owners needs them.
+
+    The store_dir is empty if the store is a symbolic link: the store then exists, and its parent is not the store_dir.
+    """
     if not isinstance(node.store, Seen) or not node.store.value.real_path:
         return store_dir, store
     real_store = node.store.value.real_path
-    # behind its link, the store exists, and its parent is not the store_dir
-    return "" if node.store.value.is_link else real_store.removesuffix("/jetstream"), real_store
+    real_store_dir = "" if node.store.value.is_link else real_store.removesuffix("/jetstream")
+    return real_store_dir, real_store
 
 
 def _store_path(node: Node) -> str:

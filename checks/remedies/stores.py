@@ -127,13 +127,14 @@ def use_former_store(cluster: Cluster, former_stores: Mapping[str, FormerStore])
     """
     names = tuple(sorted(former_stores))
     # beside newer stores, a server keeps its messages only in streams that are assigned to it alone
-    if not _are_single_copies(cluster, former_stores) and len(names) < cluster.size:
+    would_lose_messages = not _are_single_copies(cluster, former_stores) and len(names) < cluster.size
+    if would_lose_messages:
         # the streams may only seem to be missing: a server that is catching up does not list them yet
         if any(isinstance(node.health, Seen) and not node.health.value.ok for node in cluster.nodes):
             return Remedy(
                 "Keep these directories", (WAIT,), follow_ups=("Run symphony-doctor again when all nodes are healthy",)
             )
-        return _keep_both(cluster, names, "directories")
+        return _keep_both_stores(cluster, names, "directories")
     if _has_two_histories(cluster, names):
         return put_back_single_copies(cluster, former_stores)
     edits = [
@@ -176,7 +177,7 @@ def _has_two_histories(cluster: Cluster, names: tuple[str, ...]) -> bool:
     return cluster.majority <= len(names) < cluster.size
 
 
-def _keep_both(cluster: Cluster, names: tuple[str, ...], noun: str) -> Remedy:
+def _keep_both_stores(cluster: Cluster, names: tuple[str, ...], noun: str) -> Remedy:
     """Return the advice to neither delete nor use the older stores of the nodes ``names``.
 
     ``noun`` is the word for these stores in the title: "directories" or "disks".
@@ -200,7 +201,7 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
     """
     names = tuple(sorted(places))
     if _has_two_histories(cluster, names):
-        return _keep_both(cluster, names, "disks")
+        return _keep_both_stores(cluster, names, "disks")
     commands: list[AnyStep] = []
     is_minority = len(names) < cluster.majority
     for name in names:
@@ -214,9 +215,10 @@ def mount_volume(cluster: Cluster, places: Mapping[str, tuple[str, str]]) -> Rem
             commands += _change_one_node(f"Mount the disk of {name}", name, *mounting)
         else:
             commands += step("2. Mount the disk", *mounting, node=name)
+    steps = tuple(commands) if is_minority else while_stopped(names, *commands)
     return Remedy(
         f"Mount the disk while {listing(names)} {verb(len(names), 'is', 'are')} stopped",
-        tuple(commands) if is_minority else while_stopped(names, *commands),
+        steps,
         Risk.DISRUPTIVE,
         costs=("Data written since the start is only kept beside the mount point",),
     )
@@ -231,24 +233,27 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
     names = tuple(sorted(former_stores))
     commands: list[AnyStep] = []
     for name in names:
-        former = former_stores[name]
+        former_store = former_stores[name]
         node = node_of(cluster, name)
         changes: list[AnyStep] = []
-        for key in former.streams:
+        for key in former_store.streams:
             stream_path = f"/{key.account}/streams/{key.name}"
             path_in_use = f"{storage_of(node)}/jetstream{stream_path}"
-            aside = replace(store_aside(node), below=stream_path)
-            changes.append(MoveAside(path_in_use, aside, discards=discard(node, (key,))))
-            changes.append(CopyFiles(former.path + stream_path, to=name, target=path_in_use))
+            backup_path = replace(store_aside(node), below=stream_path)
+            changes.append(MoveAside(path_in_use, backup_path, discards=discard(node, (key,))))
+            changes.append(CopyFiles(former_store.path + stream_path, to=name, target=path_in_use))
         commands += _change_one_node(f"Put the streams of {name} back while it is stopped", name, *changes)
     order = ", one node at a time" if len(names) > 1 else ""
     uncompared = listing(key.name for key in _uncompared_single_copies(cluster, former_stores))
-    rest = f"Keep the former store, and copy each stream that lacks messages; the doctor could not compare {uncompared}"
+    follow_ups: tuple[str, ...] = ()
+    if uncompared:
+        task = "Keep the former store, and copy each stream that lacks messages"
+        follow_ups = (f"{task}; the doctor could not compare {uncompared}",)
     return Remedy(
         f"Copy these streams from the former store of {listing(names)}{order}",
         tuple(commands),
         Risk.DISRUPTIVE,
-        follow_ups=(rest,) if uncompared else (),
+        follow_ups=follow_ups,
         costs=("Data written since then is only kept beside the store",),
     )
 

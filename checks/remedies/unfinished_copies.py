@@ -15,9 +15,11 @@ from .replacing import copy_storage
 
 
 def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str]) -> Iterator[Remedy]:
-    """Yield the remedy that copies a store to some marked nodes again, and one for a store that is complete already.
+    """Yield the remedies for ``nodes`` that have the marker file of an interrupted copy of a store.
 
-    ``sources`` are the nodes with data and without a marker, the newest store first.
+    The first copies the store again, from the source with the most replicated streams. ``sources`` are the nodes with
+    data and without a marker, the newest store first. The second only removes the marker, in case the operator has
+    completed the copy. It is offered if there is no source, or if one of the nodes has streams.
     """
     names = [node.name for node in nodes]
     if sources:
@@ -33,7 +35,7 @@ def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str])
             preconditions=("Find such a node: the doctor sees none",),
         )
     if not sources or any(held_streams(node) for node in nodes):
-        # only a person knows this, and `fix` executes no ``Run``
+        # only a person knows whether the copy is complete, so this is a plain command, which `fix` does not execute
         removals = tuple(replace(remove_file(marker_of(node)), node=node.name) for node in nodes)
         yield Remedy("Remove the marker", removals, Risk.DESTRUCTIVE, condition="you have completed the copy by hand")
 

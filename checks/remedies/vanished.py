@@ -48,7 +48,7 @@ _OPEN_FILES = Inspect(
 )
 """Linux shows the present path of an open file, followed by "(deleted)" if it has none."""
 
-_MAX_NAMED = 3
+_MAX_NAMED_ITEMS = 3
 
 
 def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Iterator[Remedy]:
@@ -77,6 +77,7 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
     losses = _describe_losses(vanished, only_copies, source)
     lost_streams = [StreamKey(copy.account, copy.stream) for copy in only_copies if not copy.consumer]
     if source is not None and not lost_streams and not vanished.behind(source):
+        # the store of the source is not known to lack a message, so this restart comes first
         yield _restart_with_copy(vanished, source, losses)
         # only the vanished store has the positions of some consumers, or the source may be behind it
         if losses or vanished.unknown(source):
@@ -108,7 +109,7 @@ def _describe_losses(vanished: VanishedStores, only_copies: Iterable[OnlyCopy], 
         return losses
     lagging_streams = vanished.behind(source)
     if lagging_streams:
-        names = listing(dict.fromkeys(key.name for key in lagging_streams), _MAX_NAMED)
+        names = listing(dict.fromkeys(key.name for key in lagging_streams), _MAX_NAMED_ITEMS)
         losses.append(f"any messages of {names} that {source.name} has not received")
     return losses
 
@@ -160,23 +161,25 @@ def _try_backup(cluster: Cluster, streams: list[StreamKey]) -> Remedy:
     for key in streams:
         heading = f"With credentials of account {account_label(cluster, key.account)}"
         steps += step(heading, back_up_stream(cluster, key), account=key.account)
-    names = listing((key.name for key in streams), _MAX_NAMED)
+    names = listing((key.name for key in streams), _MAX_NAMED_ITEMS)
     return Remedy(f"Try to back up {names} now, while the server may still have the messages in memory", tuple(steps))
 
 
-def _set_remains_aside(node: Node) -> MoveTorn:
+def _move_remains_aside(node: Node) -> MoveTorn:
     """Return the step that moves aside the remains of a vanished store, as far as they exist.
 
     jetstream/ has the files that the server wrote since. jetstream.new/ is a copy from an interrupted repair.
     """
-    aside = Aside(aside_base(node, store_of(node)))
+    backup_path = Aside(aside_base(node, store_of(node)))
     if is_store_fixed(node):
         # a link or a mount point stays, and only the directories of the accounts leave it
         accounts = account_keys(node) | {stream.account for stream in reported_streams(node)}
         if isinstance(node.system_account, Seen):
             accounts.add(node.system_account.value)
-        return MoveTorn(store_of(node), tuple(f"./{account}" for account in sorted(accounts)), aside, node=node.name)
-    return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), aside, node=node.name)
+        return MoveTorn(
+            store_of(node), tuple(f"./{account}" for account in sorted(accounts)), backup_path, node=node.name
+        )
+    return MoveTorn(storage_of(node), ("./jetstream", "./jetstream.new"), backup_path, node=node.name)
 
 
 def _last_resort(remedy: Remedy) -> Remedy:
@@ -184,7 +187,7 @@ def _last_resort(remedy: Remedy) -> Remedy:
 
 
 def _costs(losses: list[str]) -> tuple[str, ...]:
-    return (f"This loses {listing(losses, _MAX_NAMED)}",) if losses else ()
+    return (f"This loses {listing(losses, _MAX_NAMED_ITEMS)}",) if losses else ()
 
 
 def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]) -> Remedy:
@@ -212,14 +215,15 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     costs = _costs(losses)
     uncompared_streams = vanished.unknown(source)
     if uncompared_streams:
-        names = listing(dict.fromkeys(key.name for key in uncompared_streams), _MAX_NAMED)
+        names = listing(dict.fromkeys(key.name for key in uncompared_streams), _MAX_NAMED_ITEMS)
         costs += (f"If {source.name} is behind, this loses the newest messages of {names}",)
-    return Remedy(title, tuple(steps), Risk.DESTRUCTIVE if costs else Risk.DISRUPTIVE, costs=costs)
+    risk = Risk.DESTRUCTIVE if costs else Risk.DISRUPTIVE
+    return Remedy(title, tuple(steps), risk, costs=costs)
 
 
 def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:
     """Yield the steps that copy the store of ``source`` to a staging path on a node, whose store_dir may be gone."""
-    yield _set_remains_aside(node)
+    yield _move_remains_aside(node)
     yield from make_store_dir(node)
     yield CopyFiles(store_of(source), to=node.name, target=_staging_path(node), node=source.name)
 
@@ -229,7 +233,7 @@ def _restart_empty(vanished: VanishedStores, losses: list[str]) -> Remedy:
 
     ``losses`` describe the data that this loses.
     """
-    changes = [*step("2. Move the remains of the store aside", *map(_set_remains_aside, vanished.nodes))]
+    changes = [*step("2. Move the remains of the store aside", *map(_move_remains_aside, vanished.nodes))]
     if vanished.others:
         changes += step("2. Wait until the other nodes have elected their leaders", Pause(int(timing.ELECTION)))
     title = f"Restart {listing(vanished.names)} with {verb(len(vanished.names), 'an empty store', 'empty stores')}"
