@@ -15,7 +15,7 @@ from symphony_doctor.model.probe import NOT_TRIED, ProbeStep
 from symphony_doctor.model.words import capitalised, first_few
 from symphony_doctor.probe.client import is_limit_of_user
 from symphony_doctor.why import account_storage
-from symphony_doctor.why.clients import recently_disconnected, refused_invalid_jwts, refused_strangers
+from symphony_doctor.why.clients import recently_disconnected, refused_invalid_jwts, refused_users_without_account
 from symphony_doctor.why.context import (
     Note,
     RequestContext,
@@ -33,28 +33,36 @@ from symphony_doctor.why.users import refusal_reasons, rights_of
 
 
 def account_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether each node has a valid JWT of the account, and whether the account can use JetStream."""
+    """Yield notes on whether each node has a valid JWT of the account, and whether the account can use JetStream.
+
+    If the complaint names no account, yield only a hint to name one.
+    """
     account_key = context.complaint.account
     cluster = context.cluster
     if not account_key:
-        owners = [context.account_name(stream.account) for stream in context.complaint.streams(cluster)]
-        choices = f" with one of {first_few(owners, 3)}" if owners else ""
+        stream_accounts = [context.account_name(stream.account) for stream in context.complaint.streams(cluster)]
+        choices = f" with one of {first_few(stream_accounts, 3)}" if stream_accounts else ""
         yield unseen(f"account was named; use --account{choices}")
         return
+
     yield from context.link_notes("account")
-    # a retired signing key fails the link only once the servers refuse it
+    # AC009 reports a retired signing key, which fails the link only once the servers refuse it
     yield from context.finding_notes("AC009", only_errors=True)
+
     stored_account = cluster.account(account_key)
     is_unknown = stored_account is None and not context.live.in_effect(account_key)
-    # absence counts only if other accounts were read. For a user of --as, the login link reports it
-    if is_unknown and cluster.accounts and context.live.user is None:
+    # the absence of an account is proven only if other accounts could be read
+    is_proven_absent = is_unknown and cluster.accounts
+    # for a user of --as, the login link reports an absent account
+    if is_proven_absent and context.live.user is None:
         yield _unknown_account(context)
+
     expires_at = stored_account.token.expires_at if stored_account else None
     if expires_at and expires_at <= cluster.observed_at:
         # the check for expired JWTs
         yield from context.finding_notes("ID006", only_errors=True)
     yield from _account_on_nodes(context)
-    yield from _jetstream(context)
+    yield from _judge_jetstream_access(context)
 
 
 def _unknown_account(context: RequestContext) -> Note:
@@ -69,7 +77,11 @@ def _unknown_account(context: RequestContext) -> Note:
 
 
 def _account_on_nodes(context: RequestContext) -> Iterator[Note]:
-    """Yield for each running node whether the account is expired, known or not seen there."""
+    """Yield a note for each running node: the account has expired there, is known there, or was not seen there.
+
+    A node knows the account if its server has loaded the account, if it stores the account's JWT, or if it has
+    accepted the doctor's login to the account.
+    """
     account_key = context.complaint.account
     name = context.account_name()
     loaded_state_by_node = context.live.in_effect(account_key)
@@ -90,57 +102,74 @@ def _account_on_nodes(context: RequestContext) -> Iterator[Note]:
             yield unseen(f"JWT of {name}", node.name)
 
 
-def _jetstream(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the account may use JetStream and has room, if the request needs that."""
-    key = context.complaint.account
+def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
+    """Yield why the account may not use JetStream, or else notes on whether it has room for another message.
+
+    Yield nothing if the request does not use JetStream and its error does not come from a stream.
+    """
+    complaint = context.complaint
     cluster = context.cluster
-    stored_account = cluster.account(key)
+    stored_account = cluster.account(complaint.account)
     # AC004 reports an account without JetStream; errors such as "JetStream not enabled" list that check
-    uses_jetstream = (
-        context.complaint.stream or context.complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
-    )
-    if uses_jetstream and key == system_account(cluster):
-        yield failed(
-            f"{context.account_name()} is the system account, which has no JetStream", "Use a user of another account"
-        )
-    elif uses_jetstream and stored_account and stored_account.token.grants_jetstream is False:
+    uses_jetstream = complaint.stream or complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
+    if not uses_jetstream:
+        if context.error.first_link == "stream":
+            yield from account_storage.judge_storage(context)
+        return
+
+    if complaint.account == system_account(cluster):
+        title = f"{context.account_name()} is the system account, which has no JetStream"
+        yield failed(title, "Use a user of another account")
+    elif stored_account and stored_account.token.grants_jetstream is False:
         yield from context.finding_notes("AC004")
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
         detail = "It has neither limits.disk_storage nor limits.mem_storage."
         yield failed(f"The JWT of account {context.account_name()} does not allow JetStream", fix, detail)
-    elif uses_jetstream and account_storage.lacks_jetstream(context):
+    elif account_storage.lacks_jetstream(context):
+        # a server has just refused JetStream, although no stored JWT is known to forbid it
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it to all servers"
         detail = "The server's JWT of it has no disk_storage or mem_storage. Retries help only if a newer one comes."
         yield failed(f"JetStream is not enabled for account {context.account_name()}", fix, detail)
-    elif uses_jetstream or context.error.first_link == "stream":
-        yield from account_storage.storage(context)
+    else:
+        yield from account_storage.judge_storage(context)
 
 
 def login_link(context: RequestContext) -> Iterator[Note]:
-    """Judge the doctor's own logins, and the recent ones of the account's clients."""
+    """Yield notes on the doctor's own logins to the account, and on the recently refused logins of its clients."""
     live = context.live
     addresses = [node.client_url for node in context.cluster.nodes if isinstance(node.greeting, Seen)]
-    if addresses and context.error.links == ("servers", "login"):
-        # the client has reached no server, so its address may be wrong
+    has_reached_no_server = context.error.links == ("servers", "login")
+    if addresses and has_reached_no_server:
+        # the address in the client may be wrong
         yield Note(f"the client ports respond at {first_few(filter(None, addresses), 3)}")
+
     for node, attempt in live.logins.items():
         yield from _judge_own_login(context, node, attempt)
-    # with a user of --as, the doctor's own login decides, so a past refusal is only a possible cause
-    is_of_unknown_user = context.error.first_link == "login" and not live.user
-    for node, peer, user in recently_disconnected(context):
-        if peer.is_refused and user:
-            yield _refused(context, user, node, f"The server refused {peer.label}.", is_sure=is_of_unknown_user)
-    for node, peer, fault in refused_invalid_jwts(context):
-        title = f"The user JWT of {peer.label} is not valid"
-        yield failed(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_of_unknown_user)
-    if context.complaint.account and is_of_unknown_user:
-        # its JWT does not show that it is meant for this account
-        for node, peer, stranger in islice(refused_strangers(context), 1):
-            yield _refused(context, stranger, node, f"The server refused {peer.label}.", is_sure=False)
+    yield from _refused_client_logins(context)
     if live.logins:
         yield from _untried_logins(context)
     else:
         yield unseen(NO_USER)
+
+
+def _refused_client_logins(context: RequestContext) -> Iterator[Note]:
+    """Yield a cause for each login of a client that a server has recently refused.
+
+    Such a cause is certain only if the user's error is about a login, and no user was given with ``--as``. With such a
+    user, the doctor's own login decides, so a past refusal is only a possible cause.
+    """
+    is_sure = context.error.first_link == "login" and not context.live.user
+    for node, peer, user in recently_disconnected(context):
+        if peer.is_refused and user:
+            yield _refused_user_note(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)
+    for node, peer, fault in refused_invalid_jwts(context):
+        title = f"The user JWT of {peer.label} is not valid"
+        yield failed(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_sure)
+
+    if context.complaint.account and is_sure:
+        # the last refused user that belongs to no known account may have been meant for this one
+        for node, peer, user in islice(refused_users_without_account(context), 1):
+            yield _refused_user_note(context, user, node, f"The server refused {peer.label}.", is_sure=False)
 
 
 def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> Iterator[Note]:
@@ -155,24 +184,16 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
     if failure and is_limit_of_user(failure.detail):
         limit_error = known_error(failure.detail)
     is_permission_error = limit_error is not None and limit_error.links == ("permission",)
+
     # a missing permission shows only after a successful login
     if failure is None or failure.reason is Reason.NOT_ALLOWED or is_permission_error:
         name = user.name if user else "a user of the account"
         yield Note(f"{name} can log in", node)
     elif limit_error:
-        yield failed(
-            f"A login gets the error {failure.detail}", limit_error.advice, f"Usual cause: {limit_error.cause}.", node
-        )
+        title = f"A login gets the error {failure.detail}"
+        yield failed(title, limit_error.advice, f"Usual cause: {limit_error.cause}.", node)
     elif failure.reason is Reason.CREDENTIALS_REFUSED and user:
-        # the checks for nodes with different identities, and for a wrong resolver
-        yield from context.finding_notes("ID001", "ID004", "ID007", "CF004")
-        rights = rights_of(user, context.live.claims.get(context.complaint.account, {}))
-        # a restriction, such as one to some addresses, can exclude the doctor and admit the client
-        is_restricted = any(
-            rights.get(claim) for claim in ("src", "times", "allowed_connection_types", "proxy_required")
-        )
-        is_sure = context.error.first_link == "login" or not is_restricted
-        yield _refused(context, user, node, "The doctor tried to log in over TCP, from this machine.", is_sure=is_sure)
+        yield from _explain_refused_credentials(context, user, node)
     elif attempt.is_fault and failure.reason is not Reason.TIMED_OUT:
         # the checks for a server at its limit, different identities, an expired certificate, and a stalled server
         yield from context.finding_notes("SV006", only_errors=True)
@@ -182,6 +203,22 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
         yield failed(f"A login fails: {failure.why}", "Check the log of this node", node=node)
     else:
         yield unseen(failure, node)
+
+
+def _explain_refused_credentials(context: RequestContext, user: Jwt, node: str) -> Iterator[Note]:
+    """Yield the causes for which a node has refused the doctor's login with the credentials of ``--as``.
+
+    A restriction, such as one to some addresses, can exclude the doctor and admit the client. For a user with such a
+    restriction, the refusal is a certain cause only if the client's own error is about its login too.
+    """
+    # the checks for nodes with different identities, and for a wrong resolver
+    yield from context.finding_notes("ID001", "ID004", "ID007", "CF004")
+    account_claims = context.live.claims.get(context.complaint.account, {})
+    rights = rights_of(user, account_claims)
+    is_restricted = any(rights.get(claim) for claim in ("src", "times", "allowed_connection_types", "proxy_required"))
+    is_sure = context.error.first_link == "login" or not is_restricted
+    detail = "The doctor tried to log in over TCP, from this machine."
+    yield _refused_user_note(context, user, node, detail, is_sure=is_sure)
 
 
 def _untried_logins(context: RequestContext) -> Iterator[Note]:
@@ -195,7 +232,7 @@ def _untried_logins(context: RequestContext) -> Iterator[Note]:
             yield unchecked("no login was tried, because the account may be near its connection limit", node.name)
 
 
-def _refused(context: RequestContext, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
+def _refused_user_note(context: RequestContext, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
     """Return the most certain reason why a node has refused a user.
 
     With ``is_sure`` the note fails the login link; otherwise it is only a possible cause.
@@ -206,7 +243,11 @@ def _refused(context: RequestContext, user: Jwt, node: str, detail: str, *, is_s
 
 
 def client_link(context: RequestContext) -> Iterator[Note]:
-    """Name the account's clients, those that the servers have disconnected, and the requests that they refused."""
+    """Yield the findings about clients, the account's recently disconnected clients, and its connected ones.
+
+    A disconnection is a possible cause if the doctor has advice for its reason. That no client is connected is
+    stated only if every server has listed its clients.
+    """
     live = context.live
     yield from context.link_notes("client")
     for node, peer, _ in recently_disconnected(context):

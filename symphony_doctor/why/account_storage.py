@@ -11,6 +11,7 @@ from symphony_doctor.formats.nats.api_responses import AccountUsage
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.why.context import Note, RequestContext, failed, unchecked
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
@@ -33,10 +34,11 @@ class Quota(Struct, frozen=True):
     limit: int
 
 
-def storage(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the account has room for another message.
+def judge_storage(context: RequestContext) -> Iterator[Note]:
+    """Yield for each storage limit that applies to the request whether the account has room for another message.
 
-    The usage that a server reports is preferred. Otherwise the sizes of the streams are compared with the JWT.
+    The usage that a server reports is preferred. Without that, the sizes of the streams are added up and compared
+    with the limits in the account's JWT.
     """
     account = context.cluster.account(context.complaint.account)
     if isinstance(context.live.usage, Seen):
@@ -49,7 +51,7 @@ def storage(context: RequestContext) -> Iterator[Note]:
         yield unchecked("its storage limits are unknown")
         return
     for quota in quotas:
-        if _applies(context, quota):
+        if _applies_to_request(context, quota):
             yield from _judge_quota(context, quota)
 
 
@@ -115,7 +117,7 @@ def _are_sizes_known(context: RequestContext) -> bool:
     return all(map(retention.led_state, streams)) and not gaps_in_streams(context) and not unanswered_streams(context)
 
 
-def _applies(context: RequestContext, quota: Quota) -> bool:
+def _applies_to_request(context: RequestContext, quota: Quota) -> bool:
     """Tell whether the stream of the request counts towards a quota. If the stream is unknown, any quota may apply."""
     if context.stream is None:
         return True
@@ -125,33 +127,40 @@ def _applies(context: RequestContext, quota: Quota) -> bool:
 
 
 def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
-    """Yield the use of a quota. If it is nearly used up, yield that as a cause, with the largest streams.
+    """Yield how much of a storage limit the account uses. Near the limit, yield that as a cause.
 
-    The quota is full if it is almost at its limit, or if an average message no longer fits. Only then is the cause
-    certain, and only if the error names the limit, or if there is no error and the request may be a write.
+    The cause names the largest streams. It is certain only if the quota is full, and either the error names the limit,
+    or there is no error and the request may be a write.
     """
-    state = retention.led_state(context.stream)
-    average_message_bytes = 0
-    if state and state.messages:
-        average_message_bytes = state.stored_bytes * state.config.num_replicas // state.messages
-    is_full = quota.used >= _FULL_SHARE * quota.limit or quota.used + average_message_bytes > quota.limit
-    kind = "disk" if quota.is_file else "memory"
+    is_full = _is_full(quota, retention.led_state(context.stream))
+    storage_kind = "disk" if quota.is_file else "memory"
     tier = f" for tier R{quota.replicas}" if quota.replicas else ""
-    amount = f"{size_words(quota.used)} of {size_words(quota.limit)}"
+    usage = f"{size_words(quota.used)} of {size_words(quota.limit)} of its {storage_kind} limit{tier}"
     if not is_full and quota.used < _NEARLY_FULL_SHARE * quota.limit:
-        yield Note(f"it uses {amount} of its {kind} limit{tier}")
+        yield Note(f"it uses {usage}")
         return
+
     is_limit_error = _RESOURCE_LIMITS_EXCEEDED in context.error.codes
     may_be_write = not context.complaint.error and context.stream is not None and not context.complaint.is_read
     is_sure = is_full and (is_limit_error or may_be_write)
-    # JS009 reports the same limit, but its remedy only raises it, so it is shown second
+    title = f"Account {context.account_name()} uses {usage}"
+    largest_streams = filling_of_account(context, is_file=quota.is_file, replicas=quota.replicas)
+    detail = f"At this limit, the servers refuse all its writes. Each replica counts. {largest_streams.detail}".strip()
+    fix = f"{largest_streams.fix}. Otherwise raise the limit in the account JWT"
+    cause = failed(title, fix, detail, is_sure=is_sure)
+
+    # the check JS009 reports the same limit, but its remedy only raises the limit, so its findings are shown second
     findings = [note for note in context.finding_notes("JS009", is_sure=is_sure) if _is_account_finding(note)]
-    title = f"Account {context.account_name()} uses {amount} of its {kind} limit{tier}"
-    filling = filling_of_account(context, is_file=quota.is_file, replicas=quota.replicas)
-    detail = f"At this limit, the servers refuse all its writes. Each replica counts. {filling.detail}".strip()
-    fix = f"{filling.fix}. Otherwise raise the limit in the account JWT"
-    yield ahead_of(findings, failed(title, fix, detail, is_sure=is_sure))
+    yield ahead_of(findings, cause)
     yield from findings
+
+
+def _is_full(quota: Quota, state: StreamState | None) -> bool:
+    """Tell whether a quota is almost used up, or has no room for an average message of the request's stream."""
+    average_message_bytes = 0
+    if state and state.messages:
+        average_message_bytes = state.stored_bytes * state.config.num_replicas // state.messages
+    return quota.used >= _FULL_SHARE * quota.limit or quota.used + average_message_bytes > quota.limit
 
 
 def _is_account_finding(note: Note) -> bool:

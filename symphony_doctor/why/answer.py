@@ -31,7 +31,11 @@ from symphony_doctor.why.settings.restrictions import Restrictions, restrictions
 
 
 def _servers_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the faults of nodes and routes that can delay or fail any request, and a count of their checks."""
+    """Yield the faults of nodes and routes that can delay or fail any request, and a count of their checks.
+
+    For a transient error, such as a timeout, also yield the past outages, restarts and elections that can explain
+    it.
+    """
     yield from context.link_notes("servers")
     if context.error.is_transient:
         yield from past_events(context)
@@ -46,17 +50,22 @@ def _servers_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _logs_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the recent warnings about the request. If the logs were searched for its error, yield the results too."""
+    """Yield the recent warnings in the servers' logs that are about the request.
+
+    If the logs were searched for the user's error, also yield for each node the lines that contain the error, or that
+    its log lacks the error, or why its log could not be read.
+    """
     yield from warning_notes(context)
-    if context.live.log_lines is None:
-        return
+    lines_by_node = context.live.log_lines
+    if lines_by_node is None:
+        return  # the logs were not searched
     for node in context.cluster.nodes:
-        # None if the log could not be read; empty if it lacks the error
-        matching_lines = context.live.log_lines.get(node.name)
+        matching_lines = lines_by_node.get(node.name)
+        was_log_read = matching_lines is not None
         if matching_lines:
             yield from _findings_quoting_error(context)
-            yield _logged(context, node.name, matching_lines)
-        elif matching_lines is not None:
+            yield _logged_error_note(context, node.name, matching_lines)
+        elif was_log_read:
             phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(context.complaint.error)])
             yield Note(f"the end of the log lacks {phrases}", node.name)
         elif log_gaps := gaps([(node.name, node.log)]):
@@ -72,7 +81,7 @@ def _findings_quoting_error(context: RequestContext) -> Iterator[Note]:
             yield Note(reported.finding.title, state=LinkState.FAILED, cause=reported)
 
 
-def _logged(context: RequestContext, node: str, lines: list[str]) -> Note:
+def _logged_error_note(context: RequestContext, node: str, lines: list[str]) -> Note:
     """Return a possible cause for the ``lines`` of a node's log that contain the user's error.
 
     If the error always has the same cause (``is_exact``) and so has the last line, name that line's cause. Otherwise
@@ -122,18 +131,21 @@ class Link(Struct, frozen=True):
 
     @property
     def has_cause(self) -> bool:
-        """Tell whether it has failed, or has a possible cause."""
+        """Tell whether the link has failed, or has a possible cause."""
         return any(note.cause for note in self.notes)
 
     @property
     def shows_no_fault(self) -> bool:
-        """Tell whether it is not ruled out, and the evidence that there is shows no fault."""
+        """Tell whether the link is not ruled out, although the evidence that was seen shows no fault."""
         evidence = (note for note in self.notes if not note.is_setting)
         return self.state is LinkState.NOT_SEEN and any(note.state is LinkState.PASSED for note in evidence)
 
 
 class Answer(Struct, frozen=True):
-    """The links that apply. ``causes`` begin with that of the first failed link, if there is one."""
+    """The links that apply to a request, and the causes of its failure.
+
+    ``causes`` begin with the cause of the first failed link, if a link has failed.
+    """
 
     links: tuple[Link, ...]
     causes: tuple[ReportedFinding, ...]
@@ -164,99 +176,138 @@ class Answer(Struct, frozen=True):
 
 
 def answer_to(context: RequestContext) -> Answer:
-    """Judge the links that can cause the error, or all if it is unknown, and choose the causes from their notes.
+    """Judge the links that can cause the user's error, or all if it is unknown, and choose the causes from their notes.
 
-    A link is one thing that the request needs, such as its account or its stream. Links without notes are omitted.
+    A link is one thing that the request needs, such as its account or its stream. A note is one piece of evidence
+    about a link. The settings that restrict the request, such as limits, are judged first and add their notes.
     """
     restrictions = restrictions_of(context)
     notes_by_link = _judge_links(context, restrictions)
-    tried_links = _tried_links(context)
+    links = _complete_links(context, notes_by_link)
+
+    all_notes: list[Note] = []
+    for link in links:
+        all_notes += link.notes
+    cause_notes = _ranked_causes(all_notes, restrictions)
+    first_cause = cause_notes[0] if cause_notes else None
+    return Answer(
+        links=tuple(links),
+        causes=tuple(note.cause for note in cause_notes if note.cause),
+        setting=_explaining_setting(first_cause, restrictions) if first_cause else "",
+        blames_setting=first_cause is not None and first_cause.is_setting,
+        asks_to_listen=first_cause is not None and first_cause.asks_to_listen,
+        contradicts_error=restrictions.contradicts_error or _read_contradicts_not_found(context),
+    )
+
+
+def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]]) -> list[Link]:
+    """Return the links that have notes, in the order of the request, each with its most important note first.
+
+    A link counts as ruled out only if all its notes have passed. So this adds to ``notes_by_link`` an ``unchecked``
+    note for each remaining doubt: the error comes from the link, the client's request was not seen to pass the link,
+    or checks of the link were skipped.
+    """
+    passed_links = _links_passed_by_doctor(context)
     links = []
-    all_notes = []
     for name in LINKS:
         notes = notes_by_link.get(name)
         if not notes:
             continue
-        # the fault may have passed, so such a link is never shown as ruled out
+        has_cause_or_setting = any(note.cause or note.is_setting for note in notes)
         if name in _links_of_origin(context):
+            # the fault may have passed since the error
             notes.append(unchecked("it shows no fault now, but the error comes from this link"))
-        elif name not in tried_links or any(note.cause or note.is_setting for note in notes):
+        elif name not in passed_links or has_cause_or_setting:
             notes.append(unchecked("the client's own request was not seen to pass it"))
         notes.extend(skipped_checks(context, name))
         notes.sort(key=_rank)
         links.append(Link(name, tuple(notes)))
-        all_notes += notes
-    ranked = _ranked_causes(all_notes, restrictions)
-    return Answer(
-        links=tuple(links),
-        causes=tuple(note.cause for note in ranked if note.cause),
-        setting=_explaining_setting(ranked[0], restrictions) if ranked else "",
-        blames_setting=bool(ranked) and ranked[0].is_setting,
-        asks_to_listen=bool(ranked) and ranked[0].asks_to_listen,
-        contradicts_error=restrictions.contradicts_error or _finds_what_was_missed(context),
-    )
+    return links
 
 
 def _judge_links(context: RequestContext, restrictions: Restrictions) -> dict[str, list[Note]]:
-    """Return the notes of each link, with its settings, the checks from errors.toml, and the findings on the path.
+    """Return by link name the notes of the links that can cause the user's error.
 
-    The first note that fails becomes the answer, so the order of the notes matters.
+    To each link's own notes, add those from the checks that errors.toml lists for the error, from the settings, from a
+    full stream, and from other findings that can affect the request. The first note that fails becomes the answer, so
+    the order of the notes matters.
     """
     error = context.error
     notes_by_link = {name: list(judge(context)) for name, judge in LINKS.items() if error.concerns(name)}
+
     for code in error.checks:
         is_sure = code not in error.only_possible
         findings = context.finding_notes(code, is_sure=is_sure, only_errors=code in error.only_errors)
         notes_by_link[error.first_link] += findings
-    # a setting is more specific than its symptoms, but `fix` can repair the finding of a check
-    for name, cause in reversed(restrictions.causes):
-        notes = notes_by_link.get(name, [])
-        repairable = [note for note in notes if note.state is LinkState.FAILED and _has_action(note)]
-        notes_by_link[name] = [*repairable, cause, *(note for note in notes if note not in repairable)]
+
+    # each setting is inserted at the front, so the most certain one must be inserted last
+    for name, setting_note in reversed(restrictions.causes):
+        notes_by_link[name] = _with_setting_first(notes_by_link.get(name, []), setting_note)
+
     if "stream" in notes_by_link:
         notes_by_link["stream"] = [*full_stream(context), *notes_by_link["stream"]]
+
     for name, note in findings_on_path(context):
         notes = notes_by_link.setdefault(name, [])
         is_duplicate = any(other.cause is note.cause for other in notes)
         if not is_duplicate:
             notes.append(note)
+
+    # a listing shows the settings of a user, an account or a stream without blaming any of them
     for name, listing in restrictions.listings:
         if error.concerns(name) or name in notes_by_link:
             notes_by_link.setdefault(name, []).append(listing)
     return notes_by_link
 
 
+def _with_setting_first(notes: list[Note], setting_note: Note) -> list[Note]:
+    """Return the notes of a link with a setting in front, because a setting is more specific than its symptoms.
+
+    Only the failures that `fix` can repair stay ahead of the setting.
+    """
+    repairable_notes = [note for note in notes if note.state is LinkState.FAILED and _has_action(note)]
+    other_notes = [note for note in notes if note not in repairable_notes]
+    return [*repairable_notes, setting_note, *other_notes]
+
+
 def _has_action(note: Note) -> bool:
     return note.cause is not None and any(remedy.action for remedy in note.cause.finding.remedies)
 
 
-def _tried_links(context: RequestContext) -> set[str]:
-    """Return the links that the client's own operation has passed when the doctor tried it.
+def _links_passed_by_doctor(context: RequestContext) -> set[str]:
+    """Return the names of the links that the doctor has passed when it repeated the client's own operation.
 
-    That needs the client's credentials. The doctor tries only logins and reads, so a read counts only if the complaint
-    cannot be about anything else. The links of a key are judged by real gets with any login.
+    Most links count only if the doctor had the client's credentials (``--as``). The doctor repeats only logins and
+    reads, so a read counts only if the complaint cannot be about any other operation.
     """
     live = context.live
-    tried = {"key", "copies"}
+    # these two links are judged by real gets, with any login
+    links = {"key", "copies"}
     if live.user is None:
-        return tried
-    tried.add("login")
+        return links
+    links.add("login")
+
     has_responses = bool(live.reads) and all(read.has_succeeded or read.is_not_found for read in live.reads)
     if has_responses and context.operations == {Operation.GET}:
-        tried.add("permission")
+        links.add("permission")
         # an earlier error shows that the same read does not always pass
         if live.reads[-1].has_succeeded and not context.complaint.error:
-            tried |= {"account", "import", "subscriber", "stream", "read", "servers"}
-    return tried
+            links |= {"account", "import", "subscriber", "stream", "read", "servers"}
+    return links
 
 
-def _finds_what_was_missed(context: RequestContext) -> bool:
-    """Tell whether the error is that a stream, a consumer or a key was not found, and the doctor's read finds it."""
+def _read_contradicts_not_found(context: RequestContext) -> bool:
+    """Tell whether the error is that a stream, a consumer or a key was not found, and the doctor's read finds it.
+
+    The doctor can read a key or a consumer only if the complaint names it.
+    """
     reads = context.live.reads
-    is_not_found = context.error.is_routine and "not found" in context.error.example
-    is_of_entry = context.operations != {Operation.GET} or bool(context.complaint.entry)
-    is_of_consumer = context.error.first_link != "consumer" or bool(context.complaint.consumer)
-    return is_not_found and is_of_entry and is_of_consumer and bool(reads) and reads[-1].has_succeeded
+    is_not_found_error = context.error.is_routine and "not found" in context.error.example
+    lacks_key_name = context.operations == {Operation.GET} and not context.complaint.entry
+    lacks_consumer_name = context.error.first_link == "consumer" and not context.complaint.consumer
+    if not is_not_found_error or lacks_key_name or lacks_consumer_name:
+        return False
+    return bool(reads) and reads[-1].has_succeeded
 
 
 def _links_of_origin(context: RequestContext) -> list[str]:
@@ -289,34 +340,54 @@ def _rank(note: Note) -> int:
 
 
 def _ranked_causes(notes: list[Note], restrictions: Restrictions) -> list[Note]:
-    """Return the notes with causes, each title once: the first certain one, then errors, settings and other warnings.
+    """Return the notes that name a cause, the most important first, and each title only once.
 
-    Beside a certain cause, only the findings of checks stay. The notes that `why` makes itself have no check code.
+    The first note that fails its link comes first. Errors follow, then settings, then other warnings. If a link has
+    failed, only the findings of checks are listed after it, and the causes that `why` infers itself are dropped.
     """
-    failures = [note for note in notes if note.cause and note.state is LinkState.FAILED]
     causes = [note for _, note in restrictions.causes]
     causes += [note for note in notes if note.cause and not note.is_setting]
-    # a field of a request that was not seen is only inferred from the error
-    causes.sort(key=lambda note: note.asks_to_listen)
-    # errors come first: a warning can be about a state that is intended
-    causes.sort(key=lambda note: note.cause is None or note.cause.severity < Severity.ERROR)
+    causes.sort(key=_cause_order)
+
+    failures = [note for note in notes if note.cause and note.state is LinkState.FAILED]
     if failures:
-        causes = [failures[0], *(note for note in causes if note.cause and note.cause.code)]
+        # only the finding of a check has a code
+        check_findings = [note for note in causes if note.cause and note.cause.code]
+        causes = [failures[0], *check_findings]
+
     first_by_title: dict[str, Note] = {}
     for note in causes:
         first_by_title.setdefault(note.text, note)
     return list(first_by_title.values())
 
 
-def _explaining_setting(first: Note, restrictions: Restrictions) -> str:
-    """Return a sentence on the setting that can explain a symptom. A failed node or route needs a certain one."""
-    if first.is_setting or first.cause is None:
+def _cause_order(note: Note) -> tuple[bool, bool]:
+    """Return a sort key that puts errors before warnings, and then observed causes before inferred ones."""
+    # a warning can be about a state that is intended
+    is_warning = note.cause is None or note.cause.severity < Severity.ERROR
+    # a field of a request that was not seen is only inferred from the error
+    is_inferred = note.asks_to_listen
+    return is_warning, is_inferred
+
+
+def _explaining_setting(first_cause: Note, restrictions: Restrictions) -> str:
+    """Return a sentence on the settings that can explain the first cause of the answer, which may be only a symptom.
+
+    A setting that is a certain cause is stated as a fact. Otherwise up to two are named as possible reasons, except
+    for the certain failure of a node or a route. The result is empty without such a setting, or if the first cause is
+    itself a setting.
+    """
+    if first_cause.is_setting or first_cause.cause is None:
         return ""
-    notes = [note for _, note in restrictions.causes]
-    if notes and notes[0].state is LinkState.FAILED:
-        return f"{notes[0].text}."
-    is_of_request = first.cause.finding.subject.kind in {"request", "account", "stream", "consumer"}
-    if not notes or (first.state is LinkState.FAILED and not is_of_request):
+    setting_notes = [note for _, note in restrictions.causes]
+    if not setting_notes:
         return ""
-    reasons = list(dict.fromkeys(uncapitalised(note.text) for note in notes))[:2]
-    return f"A possible reason: {'. Another: '.join(reasons)}."
+    likeliest_setting = setting_notes[0]
+    if likeliest_setting.state is LinkState.FAILED:
+        return f"{likeliest_setting.text}."
+
+    is_about_request = first_cause.cause.finding.subject.kind in {"request", "account", "stream", "consumer"}
+    if first_cause.state is LinkState.FAILED and not is_about_request:
+        return ""
+    reasons = list(dict.fromkeys(uncapitalised(note.text) for note in setting_notes))
+    return f"A possible reason: {'. Another: '.join(reasons[:2])}."

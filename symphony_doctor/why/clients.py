@@ -43,50 +43,61 @@ class KnownUser(Struct, frozen=True):
 
 
 def known_users(context: RequestContext) -> list[KnownUser]:
-    """Return the user of `--as`, the subscribers of the request, and the recent users of the accounts on its path.
+    """Return the users that may be involved in the request, each with the certainty of that.
 
-    A user that was only seen is likely to be involved if it subscribes, if it is the only user of its account, or if a
-    server has ended its latest connection for a fault.
+    The user of ``--as`` is certain, and comes first. The others have recently connected to an account on the request's
+    path. Such a user is likely to be involved if it subscribes to the request's subject, if it is the only user of its
+    account, or if a server has ended its latest connection for a fault.
     """
-    live = context.live
+    given_user = context.live.user
     account = context.complaint.account
     subscriber_jwts: set[str] = set()
-    for hop in live.hops:
+    for hop in context.live.hops:
         subscriber_jwts.update(peer.jwt for _, peer in clients_in(hop.clients))
-    latest = _latest_connections(context)
-    users_by_account = Counter(account_of(jwt) for _, jwt in latest)
+    connections = _latest_connections(context)
+    user_count_by_account = Counter(account_of(user) for _, user in connections)
+
     users = []
-    if live.user is not None:
-        peers = [peer for peer, jwt in latest if jwt.subject == live.user.subject]
-        users.append(KnownUser(live.user, account, Involvement.CERTAIN, peers[0] if peers else None))
-    for peer, jwt in latest:
+    if given_user is not None:
+        given_peers = [peer for peer, user in connections if user.subject == given_user.subject]
+        given_peer = given_peers[0] if given_peers else None
+        users.append(KnownUser(given_user, account, Involvement.CERTAIN, given_peer))
+    for peer, user in connections:
         is_subscriber = peer.jwt in subscriber_jwts
-        is_replaced_by_given = live.user is not None and account_of(jwt) == account
-        if is_replaced_by_given and (not is_subscriber or jwt == live.user):
-            continue
-        is_alone = users_by_account[account_of(jwt)] == 1
-        is_likely = is_subscriber or is_alone or was_ended_for_fault(peer)
+        is_in_account_of_given = given_user is not None and account_of(user) == account
+        is_other_subscriber = is_subscriber and user != given_user
+        if is_in_account_of_given and not is_other_subscriber:
+            continue  # the sender is known, so of the other users in its account only the subscribers matter
+        is_only_user = user_count_by_account[account_of(user)] == 1
+        is_likely = is_subscriber or is_only_user or was_ended_for_fault(peer)
         involvement = Involvement.LIKELY if is_likely else Involvement.UNKNOWN
-        users.append(KnownUser(jwt, account_of(jwt), involvement, peer, is_subscriber))
+        users.append(KnownUser(user, account_of(user), involvement, peer, is_subscriber))
     return users
 
 
 def _latest_connections(context: RequestContext) -> list[tuple[Peer, Jwt]]:
-    """Return the latest open or recently closed connection of each user of the accounts on the path, by its name."""
+    """Return the latest open or recently closed connection of each user, with the user's decoded JWT.
+
+    Only the users of the accounts that the request reaches count. They are told apart and sorted by account and name.
+    """
     live = context.live
-    accounts = {context.complaint.account, *(hop.account for hop in live.hops)}
+    accounts_on_path = {context.complaint.account, *(hop.account for hop in live.hops)}
     peers = [peer for _, peer in clients_in(live.closed) if _is_recent(context, peer)]
     for responses in (live.clients, live.exporter_clients, *(hop.clients for hop in live.hops)):
         peers += [peer for _, peer in clients_in(responses)]
+    # oldest first, so that a later connection replaces an earlier one in the dictionaries below
     peers.sort(key=lambda peer: peer.start.timestamp() if peer.start else 0.0)
-    # a JWT is decoded once, because that verifies its signature
-    latest_by_text = {peer.jwt: peer for peer in peers}
-    latest = {}
-    for peer in filter(lambda peer: latest_by_text[peer.jwt] is peer, peers):
-        jwt = user_in(peer.jwt)
-        if jwt is not None and account_of(jwt) in accounts:
-            latest[account_of(jwt), jwt.name or jwt.subject] = peer, jwt
-    return [latest[key] for key in sorted(latest)]
+
+    latest_peer_by_jwt = {peer.jwt: peer for peer in peers}
+    connection_by_user = {}
+    for peer in peers:
+        if latest_peer_by_jwt[peer.jwt] is not peer:
+            continue  # decode each JWT only once, because that verifies its signature
+        user = user_in(peer.jwt)
+        if user is not None and account_of(user) in accounts_on_path:
+            user_name = user.name or user.subject
+            connection_by_user[account_of(user), user_name] = peer, user
+    return [connection_by_user[account_and_name] for account_and_name in sorted(connection_by_user)]
 
 
 def account_of(user: Jwt) -> str:
@@ -104,19 +115,23 @@ def _is_recent(context: RequestContext, peer: Peer) -> bool:
 
 
 def recently_disconnected(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt | None]]:
-    """Yield node, client and user of each connection that a server has recently ended for a fault.
+    """Yield the node, the client and the user of each connection that a server has recently ended for a fault.
 
-    If the complaint names an account or a user, only their connections count.
+    If the complaint names an account, or ``--as`` a user, only their connections count. The yielded user is ``None`` if
+    the client had no valid JWT.
     """
+    account = context.complaint.account
+    given_user = context.live.user
     for node, peer in clients_in(context.live.closed):
         is_health_check = not peer.name and not peer.jwt
         if is_health_check or not was_ended_for_fault(peer) or not _is_recent(context, peer):
             continue
         user = user_in(peer.jwt)
-        is_of_account = context.complaint.account in {"", account_of(user) if user else None}
-        if user is not None and not is_of_account:
-            is_of_account = context.complaint.account in _signing_accounts(context, user)
-        is_of_user = context.live.user is None or context.live.user == user
+        is_of_account = not account
+        if account and user is not None:
+            # a faulty JWT can name a wrong account, so the account whose key has signed it counts too
+            is_of_account = account == account_of(user) or account in _signing_accounts(context, user)
+        is_of_user = given_user is None or given_user == user
         if is_of_account and is_of_user:
             yield node, peer, user
 
@@ -127,14 +142,24 @@ def _signing_accounts(context: RequestContext, user: Jwt) -> list[str]:
     return [account.key for account in accounts if user.issuer in {account.key, *account.token.signing_keys}]
 
 
-def refused_strangers(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]]:
-    """Yield node, client and user of each recent refused login of a user that belongs to no account, the last first."""
+def refused_users_without_account(context: RequestContext) -> Iterator[tuple[str, Peer, Jwt]]:
+    """Yield the node, the client and the user of each recently refused login whose user belongs to no known account.
+
+    The latest refusal comes first. Yield nothing if no account was read, because all users would then seem unknown.
+    """
     refusals = [(node, peer) for node, peer in clients_in(context.live.closed) if peer.is_refused]
-    refusals.sort(key=lambda node_and_peer: node_and_peer[1].stop or _NEVER, reverse=True)
+    refusals.sort(key=_closed_at, reverse=True)
     for node, peer in refusals:
-        user = user_in(peer.jwt) if _is_recent(context, peer) and context.cluster.accounts else None
+        if not (_is_recent(context, peer) and context.cluster.accounts):
+            continue
+        user = user_in(peer.jwt)
         if user and not _signing_accounts(context, user) and context.cluster.account(account_of(user)) is None:
             yield node, peer, user
+
+
+def _closed_at(node_and_peer: tuple[str, Peer]) -> datetime:
+    _, peer = node_and_peer
+    return peer.stop or _NEVER
 
 
 def refused_invalid_jwts(context: RequestContext) -> Iterator[tuple[str, Peer, str]]:

@@ -124,10 +124,10 @@ class Complaint(Struct, frozen=True):
         return names
 
     def resolved(self, cluster: Cluster) -> Complaint:
-        """Return a copy with the account and the stream filled in, if exactly one stream of the cluster fits.
+        """Return a copy with the account and the stream filled in, if exactly one stream of the cluster fits the names.
 
-        Otherwise only a bucket without a stream gets one: the first that fits, else OBJ_NAME if an object is named,
-        else KV_NAME.
+        Otherwise the account and a named stream stay as they are. If only a bucket is named, its stream is guessed:
+        the first stream that fits, else OBJ_NAME if an object is named, else KV_NAME.
         """
         candidates = self._candidate_streams(cluster)
         if len(candidates) == 1:
@@ -144,7 +144,11 @@ class Complaint(Struct, frozen=True):
         return self.in_stream(stream)
 
     def _candidate_streams(self, cluster: Cluster) -> list[tuple[str, str]]:
-        """Return account and name of each stream that fits. A consumer, a key or an object narrows the choice."""
+        """Return the account and the name of each stream that the complaint can be about.
+
+        A consumer name selects the streams with that consumer, if nothing else identifies a single stream. If a key
+        or an object is named and several buckets fit, only the likeliest are returned.
+        """
         candidates = [(stream.account, stream.name) for stream in self.streams(cluster)]
         identifies_stream = self.stream or self.bucket or self.subject
         if self.consumer and not identifies_stream:
@@ -187,7 +191,10 @@ def takes_subject(stream: Stream, subject: str) -> bool:
 
 
 def _names_in(text: str) -> dict[str, str]:
-    """Return the names in a text by their kind, such as ``stream``. For each kind, the first pattern counts."""
+    """Return the names that an error text contains, by their kind, such as ``{"stream": "ORDERS"}``.
+
+    If several patterns find a name of the same kind, the first pattern wins.
+    """
     if not text.strip():
         return {}
     names: dict[str, str] = {}

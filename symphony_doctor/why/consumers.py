@@ -22,7 +22,12 @@ def requested_consumers(context: RequestContext) -> Seen[list[ConsumerState]] | 
 
 
 def consumers_of(context: RequestContext) -> Evidence[list[ConsumerState]]:
-    """Return the consumers of the stream: those that `why` has requested, else those that the diagnosis has seen."""
+    """Return the consumers of the request's stream, with the reason why the list may be incomplete.
+
+    The consumers that `why` has requested from the servers are preferred, because they have their whole
+    configuration. Otherwise those that the diagnosis has seen are converted. An unnamed account or stream matches
+    any.
+    """
     complaint = context.complaint
     nodes = context.cluster.nodes
     requested = requested_consumers(context)

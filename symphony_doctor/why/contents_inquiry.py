@@ -45,35 +45,42 @@ def limit_of_subjects(state: StreamState) -> int:
 
 
 async def read_contents(reader: StreamReader, subject: str, *, is_full: bool) -> Contents | Missing:
-    """Read the number of messages of each subject, and if the stream ``is_full`` some sample messages too.
+    """Read how many messages a stream has on each subject, and if the stream ``is_full`` some sample messages too.
 
-    If it is not full and the request has a ``subject``, only that subject is counted.
-
-    The samples of an object store are the descriptions of its objects. They reveal orphans: chunks of no object.
+    ``subject`` is the request's subject, or empty. A stream that is not full can still refuse messages on a single
+    subject, so in that case only the request's subject is counted, if there is one.
     """
     info = await reader.info(subject)
     if isinstance(info, Missing):
         return info
-    subject_count = info.value.state.num_subjects
-    messages_on_subject = info.value.state.subjects.get(subject, 0) if subject else None
+    state = info.value.state
+    messages_on_subject = state.subjects.get(subject, 0) if subject else None
     if subject and not is_full:
-        return Contents(subject_count, Seen(info.value.state.subjects, info.where), of_subject=messages_on_subject)
+        return Contents(state.num_subjects, Seen(state.subjects, info.where), of_subject=messages_on_subject)
+
     counts_by_subject = await reader.subjects(info.value)
+    contents = Contents(state.num_subjects, counts_by_subject, of_subject=messages_on_subject)
     if not is_full:
-        return Contents(subject_count, counts_by_subject)
+        return contents
     if Bucket(reader.stream).has_objects and isinstance(counts_by_subject, Seen):
-        description_subjects = [name for name in counts_by_subject.value if not is_chunk_subject(name.encode())]
-        descriptions = await _last_messages(reader, _spread(description_subjects, _MAX_DESCRIPTIONS))
-        contents = Contents(
-            subject_count,
-            counts_by_subject,
-            samples=descriptions,
-            has_all_descriptions=len(descriptions) == len(description_subjects),
-            of_subject=messages_on_subject,
-        )
-        return replace(contents, orphan_age=await _orphan_age(reader, info.value, contents))
-    samples = await _samples(reader, info.value, counts_by_subject)
-    return Contents(subject_count, counts_by_subject, samples, of_subject=messages_on_subject)
+        return await _with_object_descriptions(reader, info.value, contents, counts_by_subject.value)
+    samples = await _read_samples(reader, info.value, counts_by_subject)
+    return replace(contents, samples=samples)
+
+
+async def _with_object_descriptions(
+    reader: StreamReader, info: StreamInfo, contents: Contents, counts_by_subject: dict[str, int]
+) -> Contents:
+    """Return the contents of an object store with the descriptions of its objects as samples, up to a limit.
+
+    The descriptions reveal orphans: chunks that belong to no object. The age of the largest such upload is read too.
+    """
+    description_subjects = [subject for subject in counts_by_subject if not is_chunk_subject(subject.encode())]
+    descriptions = await _last_messages(reader, _pick_evenly(description_subjects, _MAX_DESCRIPTIONS))
+    has_all_descriptions = len(descriptions) == len(description_subjects)
+    contents = replace(contents, samples=descriptions, has_all_descriptions=has_all_descriptions)
+    orphan_age = await _orphan_age(reader, info, contents)
+    return replace(contents, orphan_age=orphan_age)
 
 
 async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents) -> float | None:
@@ -83,30 +90,36 @@ async def _orphan_age(reader: StreamReader, info: StreamInfo, contents: Contents
     return info.ts.timestamp() - last_chunks[0].stored_at if last_chunks else None
 
 
-async def _samples(reader: StreamReader, info: StreamInfo, subjects: Evidence[dict[str, int]]) -> tuple[Revision, ...]:
-    """Return sample messages from all over the stream. ``subjects`` has the number of messages of each subject.
+async def _read_samples(
+    reader: StreamReader, info: StreamInfo, counts_by_subject: Evidence[dict[str, int]]
+) -> tuple[Revision, ...]:
+    """Return sample messages from all over a stream, as far as they are needed to tell what fills it.
 
-    If those numbers are known, only a key-value bucket needs samples: the last messages of some keys, which show its
-    delete markers. Otherwise the samples are taken at equal distances in the sequence.
+    If the number of messages on each subject is known, only a key-value bucket needs samples: the last messages of
+    some keys, which show its delete markers. Otherwise the samples are taken at equal distances in the sequence.
     """
     state = info.state
     # no more than fit into _MAX_BYTES, at the average size of a message
     max_count = min(_MAX_SAMPLES, _MAX_BYTES * state.messages // max(1, state.bytes))
-    if isinstance(subjects, Seen):
+    if isinstance(counts_by_subject, Seen):
         if not reader.stream.startswith("KV_"):
             return ()
-        return await _last_messages(reader, _spread(sorted(subjects.value), max_count))
-    span = state.last_seq - state.first_seq + 1
+        key_subjects = _pick_evenly(sorted(counts_by_subject.value), max_count)
+        return await _last_messages(reader, key_subjects)
+
+    sequence_count = state.last_seq - state.first_seq + 1
+    # after a gap in the sequence, two gets can return the same message
     samples_by_sequence: dict[int, Revision] = {}
     for number in range(max_count):
-        message = await reader.first_from(state.first_seq + number * span // max_count, ">")
+        start_sequence = state.first_seq + number * sequence_count // max_count
+        message = await reader.first_from(start_sequence, ">")
         if isinstance(message, Missing) or message.value is None:
             break
         samples_by_sequence[message.value.sequence] = message.value
     return tuple(samples_by_sequence.values())
 
 
-def _spread(subjects: Sequence[str], max_count: int) -> list[str]:
+def _pick_evenly(subjects: Sequence[str], max_count: int) -> list[str]:
     """Pick at most ``max_count`` subjects, at equal distances in the list."""
     count = min(max_count, len(subjects))
     return [subjects[number * len(subjects) // count] for number in range(count)]

@@ -46,7 +46,10 @@ class LinkState(StrEnum):
 
 
 class Note(Struct, frozen=True):
-    """Evidence about a link, on one ``node`` or on all. If it has passed, its ``cause`` is only a possible one."""
+    """One piece of evidence about a link of the request, on one ``node`` or on all.
+
+    The ``cause`` of a failed note is certain. The ``cause`` of a note that has passed is only a possible one.
+    """
 
     text: str
     node: str = ""
@@ -64,9 +67,13 @@ class Note(Struct, frozen=True):
 
 
 def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
-    """Return a note on a fault of this request. It fails its link if ``is_sure``, and is a possible cause otherwise.
+    """Return a note that names a cause of the user's problem, with ``fix`` as its remedy.
 
-    Its finding has no check code, because a healthy cluster can have such a fault.
+    With ``is_sure``, the cause is an error, and the note fails its link (a step of the request, such as its login).
+    Otherwise the cause is only possible: it is a warning, and the link still passes.
+
+    The cause is wrapped as a finding, so that it is shown like the findings of checks. It has no check code, because
+    even a healthy cluster can refuse a request.
     """
     finding = Finding(
         title=title,
@@ -164,12 +171,30 @@ class RequestContext(Struct, frozen=True):
         return account_name(self.cluster, key) or cut_middle(key, 40)
 
     def client_names(self, *, of_user: bool = True) -> set[str]:
-        """Return the connection names and user keys of the account's clients and of the request's subscribers.
+        """Return the names by which a server's log can identify the clients that are involved in the request.
 
-        With ``of_user``, the account's clients are limited to those of the ``--as`` user, if one was given.
+        A log names a client by its connection name or by its user key, so both are returned. Involved are the
+        clients of the complaint's account and the request's subscribers. With ``of_user``, the account's clients are
+        limited to those of the ``--as`` user, if one was given. Clients without a user JWT of an account on the
+        request's path are omitted.
+        """
+        accounts_on_path = {self.complaint.account, *(hop.account for hop in self.live.hops)}
+        names: set[str] = set()
+        for connection_name, jwt in self._connection_names_and_jwts(of_user=of_user):
+            user = user_in(jwt)
+            if user is None:
+                continue
+            token = token_of(user)
+            if token.account in accounts_on_path:
+                user_key = token.subject
+                names.update((connection_name, user_key))
+        return names - {""}
 
-        A log identifies a client by either of them. Clients without a user JWT of an account on the request's path are
-        omitted.
+    def _connection_names_and_jwts(self, *, of_user: bool) -> set[tuple[str, str]]:
+        """Return the name and the user JWT of each open or closed connection that can be involved in the request.
+
+        With ``of_user`` and a user of ``--as``, connections of other users count only if they may receive the
+        request.
         """
         live = self.live
         open_and_closed = clients_in(live.clients) + clients_in(live.closed)
@@ -178,21 +203,12 @@ class RequestContext(Struct, frozen=True):
             names_and_jwts = {(name, jwt) for name, jwt in names_and_jwts if jwt == live.user.text}
             # the key of this user counts even if it has no connection
             names_and_jwts.add(("", live.user.text))
+
         names_and_jwts.update((peer.name, peer.jwt) for _, peer in clients_in(live.exporter_clients))
         # a hop is an account and a subject that the request reaches; its clients are the subscribers there
         for hop in live.hops:
             names_and_jwts.update((peer.name, peer.jwt) for _, peer in clients_in(hop.clients))
-
-        accounts = {self.complaint.account, *(hop.account for hop in live.hops)}
-        names: set[str] = set()
-        for name, jwt in names_and_jwts:
-            user = user_in(jwt)
-            if user is None:
-                continue
-            token = token_of(user)
-            if token.account in accounts:
-                names.update((name, token.subject))
-        return names - {""}
+        return names_and_jwts
 
     def finding_notes(
         self, *codes: str, about: Complaint | None = None, is_sure: bool = True, only_errors: bool = False
@@ -224,7 +240,7 @@ class RequestContext(Struct, frozen=True):
     def is_about(self, reported: ReportedFinding, complaint: Complaint) -> bool:
         """Tell whether a finding can concern a complaint: it names no other account, stream, consumer or client.
 
-        The ``subject`` of a finding is the thing that it is about. That of a complaint is a NATS subject.
+        The ``subject`` of a finding is the thing that it is about. The ``subject`` of a complaint is a NATS subject.
         """
         subject = reported.finding.subject
         if complaint.account:
@@ -236,15 +252,11 @@ class RequestContext(Struct, frozen=True):
                 return self.live.user is None and self._names_refused_user(subject, complaint.account)
             if reported.code == _SLOW_CONSUMERS and subject.kind == "node":
                 return self._may_have_slow_consumer(complaint.account)
-            if account_of(subject) not in {None, complaint.account} or self._quotes_other_account(reported):
+
+            is_other_account = account_of(subject) not in {None, complaint.account}
+            if is_other_account or self._quotes_other_account(reported):
                 return False
-        if subject.kind not in {"stream", "consumer"}:
-            return True
-        stream, _, consumer = subject.name.partition(" > ")
-        # a complaint with a subject but without a stream is about none of the streams
-        is_other_stream = complaint.stream != stream and bool(complaint.stream or complaint.subject)
-        is_other_consumer = bool(consumer) and complaint.consumer not in {"", consumer}
-        return not (is_other_stream or is_other_consumer)
+        return not _is_other_stream_or_consumer(subject, complaint)
 
     def _quotes_other_account(self, reported: ReportedFinding) -> bool:
         """Tell whether a finding is about repeated lines of a log that name only accounts which the request avoids."""
@@ -275,3 +287,15 @@ class RequestContext(Struct, frozen=True):
         if not affected_accounts:
             return True
         return account in affected_accounts or any(hop.account in affected_accounts for hop in self.live.hops)
+
+
+def _is_other_stream_or_consumer(subject: Subject, complaint: Complaint) -> bool:
+    """Tell whether the subject of a finding is a stream or a consumer that the complaint is not about."""
+    if subject.kind not in {"stream", "consumer"}:
+        return False
+    # a consumer is named "STREAM > CONSUMER"
+    stream, _, consumer = subject.name.partition(" > ")
+    # a complaint with a NATS subject but without a stream is about none of the streams
+    is_other_stream = complaint.stream != stream and bool(complaint.stream or complaint.subject)
+    is_other_consumer = bool(consumer) and complaint.consumer not in {"", consumer}
+    return is_other_stream or is_other_consumer

@@ -43,34 +43,39 @@ def _describe_revision(sequence: int) -> str:
 
 
 def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamInfo) -> Iterator[Note]:
-    """Yield whether the direct gets return the leader's revision, and which followers they did not reach.
+    """Yield whether all replicas of a bucket return the same revision of the key as its leader.
 
-    A random replica responds to each direct get of the key. A follower that was not reached is judged by its last
-    sequence instead. A sequence of 0 means no message.
+    The evidence is a series of direct gets, to each of which a random replica has responded. A follower that none of
+    them reached is judged by its last sequence instead. A sequence of 0 means that the key has no message.
     """
-    last = entry.last.get()
+    last_revision = entry.last.get()
+    leader_sequence = last_revision.sequence if last_revision else 0
     reads = items_of(entry.direct_reads)
-    leader_sequence = last.sequence if last else 0
     if differing_reads := [read for read in reads if read.sequence != leader_sequence]:
-        yield _difference(context, entry, differing_reads, leader_sequence)
+        yield _differing_reads_note(context, entry, differing_reads, leader_sequence)
         return
+    if not entry.is_from_leader:
+        # without the leader's revision, there is nothing to compare the replicas with
+        reason = entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader"
+        yield unseen(reason)
+        return
+
     followers = sorted(replica.name for replica in info.cluster.replicas)
     # a read from another stream came from a mirror; a reply without a message names no stream
     reached_servers = {read.server for read in reads if read.stream in {"", entry.stream}}
     unreached_followers = [server for server in followers if server not in reached_servers]
-    if not entry.is_from_leader:
-        yield unseen(entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader")
-        return
-    agreeing_servers = sorted({info.cluster.leader or "its server", *followers} - {*unreached_followers})
+    leader = info.cluster.leader or "its server"
+    agreeing_servers = sorted({leader, *followers} - set(unreached_followers))
     verb = "returns" if len(agreeing_servers) == 1 else "return"
     agreement = f"{join_names(agreeing_servers)} {verb} {_describe_revision(leader_sequence)}"
     if not unreached_followers:
         yield Note(agreement)
         return
+
     yield Note(f"{agreement}; not seen: {', '.join(unreached_followers)}")
     yield _why_unreached(entry, unreached_followers)
-    if last is not None:
-        yield from _compare_last_sequences(context, entry, last, unreached_followers)
+    if last_revision is not None:
+        yield from _compare_last_sequences(context, entry, last_revision, unreached_followers)
 
 
 def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
@@ -85,12 +90,13 @@ def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
     return unchecked(f"no difference in {plural(len(reads.value), 'direct get')}, but the replica is unknown")
 
 
-def _difference(
+def _differing_reads_note(
     context: RequestContext, entry: BucketEntry, differing_reads: list[DirectRead], leader_sequence: int
 ) -> Note:
-    """Return the fault that direct gets differ from the leader, through a replica or a mirror with mirror_direct.
+    """Return the fault that some direct gets of a key return another revision than the stream's leader.
 
-    Only the result of the first of ``differing_reads`` is described. A sequence of 0 means no message.
+    A diverged replica causes that, and so does a mirror with mirror_direct, which responds to direct gets for its
+    origin. Only the result of the first of ``differing_reads`` is described. A sequence of 0 means no message.
     """
     first_read = differing_reads[0]
     servers = sorted({read.server for read in differing_reads if read.sequence == first_read.sequence and read.server})
@@ -136,13 +142,13 @@ def _compare_last_sequences(
                 continue
             if state.last_sequence >= last.sequence:
                 yield Note(f"its replica has reached sequence {state.last_sequence}", node.name)
-            elif _is_settled(context, last):
+            elif _had_time_to_replicate(context, last):
                 title = f"The replica on {node.name} lacks revision {last.sequence} of {label_of(context)}"
                 fix = f"Let it catch up. If it stays behind, {doctor_command('run')} shows why"
                 yield possible(title, fix, f"Its last sequence is {state.last_sequence}.")
 
 
-def _is_settled(context: RequestContext, revision: Revision) -> bool:
+def _had_time_to_replicate(context: RequestContext, revision: Revision) -> bool:
     """Tell whether a revision was stored well before the diagnosis read the sequences of the streams."""
     times = [node.jetstream.read_at for node in context.cluster.nodes if isinstance(node.jetstream, Seen)]
     first_read_at = min(filter(None, times), default=context.cluster.observed_at)
@@ -150,11 +156,10 @@ def _is_settled(context: RequestContext, revision: Revision) -> bool:
 
 
 def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) -> Note:
-    """Compare the last revision of a key in a mirroring or sourcing bucket with that in one of its origins.
+    """Return a note that compares a key's last revision in a bucket with that in a stream which the bucket copies.
 
-    The bucket fails if it lacks a newer revision of the origin, unless that revision is very recent, or deletes a key
-    that the bucket lacks anyway. A value that only the bucket has is a possible cause. A sequence of 0 means no
-    message.
+    That stream is the origin of the bucket's mirror, or of one of its sources. The bucket fails if it lacks a newer
+    revision of the origin, unless that revision is very recent, or deletes a key that the bucket lacks anyway.
     """
     origin_label = f"its origin {origin.stream}"
     if origin.account not in {"", context.complaint.account}:
@@ -162,27 +167,39 @@ def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginE
     if isinstance(origin.last, Missing):
         reason = origin.last
         return Note(f"{origin_label} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
+
+    # both sequences count in the origin, and 0 means that the key has no message
     original = origin.last.value
+    original_sequence = original.sequence if original else 0
     copy = entry.last.get()
-    now = now_of(context, entry)
-    is_mirror = entry.info.get().config.mirror is not None
     copied_sequence = copy.sequence if copy else 0
+    is_mirror = entry.info.get().config.mirror is not None
     if copy is not None and not is_mirror:
         # a sourced message gets a new sequence, and has its original one in a header
         if copy.source is None or copy.source.stream != origin.stream:
             return Note(f"the last revision is not from {origin_label}")
         copied_sequence = copy.source.sequence
-    original_sequence = original.sequence if original else 0
+
     if copied_sequence == original_sequence:
         return Note(f"{origin_label} has {_describe_revision(copied_sequence)} too")
-    if original is not None and original.sequence > copied_sequence:
-        if original.stored_at + _COPY_SECONDS > now:
-            return unchecked(f"{origin_label} has just changed it, so the copy was not compared")
-        if copy is None and original.operation is not Operation.WRITTEN:
-            return Note(f"{original.operation} in {origin_label} {age_of(original, now)}")
-        return _behind_origin(context, entry, origin_label, original, copied_sequence)
-    # the copy is ahead of its origin, which matters only if the leader has returned a value and not a marker
-    if copy is None or copy.operation is not Operation.WRITTEN or not entry.is_from_leader:
+    if original is None or original_sequence < copied_sequence:
+        return _ahead_of_origin(context, entry, origin_label, original_sequence)
+    now = now_of(context, entry)
+    if original.stored_at + _COPY_SECONDS > now:
+        return unchecked(f"{origin_label} has just changed it, so the copy was not compared")
+    if copy is None and original.operation is not Operation.WRITTEN:
+        return Note(f"{original.operation} in {origin_label} {age_of(original, now)}")
+    return _behind_origin(context, entry, origin_label, original, copied_sequence)
+
+
+def _ahead_of_origin(context: RequestContext, entry: BucketEntry, origin_label: str, original_sequence: int) -> Note:
+    """Return a note on a mirroring or sourcing bucket that has a later revision of the key than its origin.
+
+    That is a possible cause only if the bucket's leader has returned a value, and not a delete marker.
+    """
+    copy = entry.last.get()
+    has_value = copy is not None and copy.operation is Operation.WRITTEN
+    if not (has_value and entry.is_from_leader):
         return Note(f"{origin_label} has {_describe_revision(original_sequence)}")
     title = f"{entry.stream} has a value of {label_of(context)} that {origin_label} does not have"
     detail = "A copy does not follow a purge of the stream, an expiry without a marker, or a restore of its origin."
@@ -209,29 +226,32 @@ def _behind_origin(
 
 
 def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
-    """Yield whether the bucket's mirrors have reached the sequence of a revision.
+    """Yield whether the bucket's mirrors have reached the sequence of ``last``, the key's last revision.
 
-    They are not asked for the key itself, because that needs a user of each mirror's account.
+    The mirrors are not asked for the key itself, because that needs a user of each mirror's account.
     """
     mirrors = [stream for stream in context.cluster.streams if _is_mirror_of(context, stream)]
-    behind = []
-    unknown = []
+    lagging_names = []
+    unproven_names = []
     for mirror in mirrors:
         state = retention.led_state(mirror)
+        has_reached_revision = state is not None and state.last_sequence >= last.sequence
+        if has_reached_revision:
+            continue
         name = f"{mirror.name} of account {context.account_name(mirror.account)}"
         is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
-        if state is not None and state.last_sequence >= last.sequence:
-            continue
         # a lower sequence proves nothing if a filter may exclude the key, or if the revision is very recent
-        if state is None or is_filtered or not _is_settled(context, last):
-            unknown.append(name)
+        if state is None or is_filtered or not _had_time_to_replicate(context, last):
+            unproven_names.append(name)
         else:
-            behind.append(name)
-    if behind:
-        title = f"Revision {last.sequence} of {label_of(context)} has not reached the mirror {first_few(behind, 2)}"
+            lagging_names.append(name)
+
+    if lagging_names:
+        names = first_few(lagging_names, 2)
+        title = f"Revision {last.sequence} of {label_of(context)} has not reached the mirror {names}"
         yield possible(title, "Ask again with --account and --stream of the mirror, to examine its connection")
-    elif unknown:
-        yield unchecked(f"the mirror {first_few(unknown, 2)} is not known to have revision {last.sequence}")
+    elif unproven_names:
+        yield unchecked(f"the mirror {first_few(unproven_names, 2)} is not known to have revision {last.sequence}")
     elif mirrors:
         yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}")
         yield unchecked("its mirrors were not asked for it; use --as with a user of the mirror's account")

@@ -35,45 +35,61 @@ _REPLICATION_SECONDS: Final = 1.0
 async def read_entry(complaint: Complaint, cluster: Cluster, open_reader: OpenReader) -> BucketEntry | Missing:
     """Read the last revision of a complaint's key or object, then its details, its replicas and its origins.
 
-    If the user may not read the state of the stream, only the last revision is read.
+    If the user may not read the state of the stream, only the last revision is read. If the login fails, or the state
+    is missing for another reason, return that reason.
     """
     reader = await open_reader(complaint.account, complaint.stream)
     if isinstance(reader, Missing):
         return reader
-    name = complaint.entry
-    # an invalid key cannot be stored, so it counts as not found without a request
-    info: Evidence[StreamInfo] = Missing.of(Reason.NOT_FOUND, f"key {name}")
-    if complaint.object or is_valid_key(name):
-        info = await reader.info(_in_any_bucket(subject_of(reader.stream, name)))
-    is_stream_known = cluster.stream(complaint.account, complaint.stream) is not None
-    is_kind_guessed = complaint.bucket and complaint.key and not is_stream_known
-    if isinstance(info, Missing) and is_kind_guessed:
-        # the stream was only guessed to be KV_NAME, so try the object store of that name
-        store = reader.of_stream(f"OBJ_{complaint.bucket}")
-        store_info = await store.info(_in_any_bucket(subject_of(store.stream, name)))
-        if isinstance(store_info, Seen):
-            reader = store
-            info = store_info
-    if isinstance(info, Missing) and info.reason is not Reason.NOT_ALLOWED:
-        return info
+    reader, info = await _find_bucket(reader, complaint, cluster)
     if isinstance(info, Missing):
-        return await _read_without_info(reader, name, info)
-    subject = _stored_subject(reader.stream, name, info.value)
+        if info.reason is Reason.NOT_ALLOWED:
+            return await _read_without_info(reader, complaint.entry, info)
+        return info
+
+    subject = _stored_subject(reader.stream, complaint.entry, info.value)
     last = await _last_if_listed(reader, subject, info.value)
-    entry = BucketEntry(reader.stream, info, last, revisions=info.value.state.subjects.get(subject, 0))
+    revision_count = info.value.state.subjects.get(subject, 0)
     # the stream counts messages for the subject, but the get has returned none
-    is_unreadable = entry.revisions and isinstance(last, Seen) and last.value is None
+    is_unreadable = revision_count and isinstance(last, Seen) and last.value is None
     if is_unreadable:
-        entry.last = await _confirm_unreadable(reader, subject)
+        last = await _confirm_unreadable(reader, subject)
     # without revisions, no get was sent: the absence comes from the leader's STREAM.INFO
-    entry.is_from_leader = reader.can_ask_leader or not entry.revisions
-    if isinstance(entry.last, Seen):
+    is_from_leader = reader.can_ask_leader or not revision_count
+
+    entry = BucketEntry(reader.stream, info, last, is_from_leader=is_from_leader, revisions=revision_count)
+    if isinstance(last, Seen):
+        # each of these adds its results to the entry
         await asyncio.gather(
             _read_details(reader, entry, info.value),
             _read_replicas(reader, entry, subject, info.value),
             _read_origins(entry, subject, info.value, complaint.account, cluster, open_reader),
         )
     return entry
+
+
+async def _find_bucket(
+    reader: StreamReader, complaint: Complaint, cluster: Cluster
+) -> tuple[StreamReader, Evidence[StreamInfo]]:
+    """Return the reader of the complaint's bucket, and the bucket's state with the message count of the key or object.
+
+    If the diagnosis has not seen the bucket, its stream was only guessed to be KV_NAME. If the state of that stream is
+    missing, the object store OBJ_NAME is tried, and its reader is returned if it responds.
+    """
+    name = complaint.entry
+    # an invalid key cannot be stored, so it counts as not found without a request
+    info: Evidence[StreamInfo] = Missing.of(Reason.NOT_FOUND, f"key {name}")
+    if complaint.object or is_valid_key(name):
+        info = await reader.info(_in_any_bucket(subject_of(reader.stream, name)))
+
+    is_stream_known = cluster.stream(complaint.account, complaint.stream) is not None
+    is_stream_guessed = complaint.bucket and complaint.key and not is_stream_known
+    if isinstance(info, Missing) and is_stream_guessed:
+        store_reader = reader.of_stream(f"OBJ_{complaint.bucket}")
+        store_info = await store_reader.info(_in_any_bucket(subject_of(store_reader.stream, name)))
+        if isinstance(store_info, Seen):
+            return store_reader, store_info
+    return reader, info
 
 
 async def _read_without_info(reader: StreamReader, name: str, refusal: Missing) -> BucketEntry:
@@ -101,19 +117,21 @@ def _in_any_bucket(subject: str) -> str:
 
 
 def _stored_subject(stream: str, name: str, info: StreamInfo) -> str:
-    """Return the subject under which a stream stores a key or an object. ``info`` lists only the subjects of that name.
+    """Return the subject under which a bucket's stream stores the key or the object ``name``.
 
-    It is the stream's usual subject, except in a mirror that does not list that. There it is the listed subject, or
-    else the one that a copied message would get.
+    Usually the subject has the bucket's own name, but a mirror can keep the subjects of its origin. ``info`` lists the
+    subjects that the stream has for this name, under any bucket name. If a mirror has none, return the subject that a
+    copied message would get.
     """
     usual_subject = subject_of(stream, name)
+    listed_subjects = list(info.state.subjects)
     mirror = info.config.mirror
-    if mirror is None or usual_subject in info.state.subjects:
+    if mirror is None or usual_subject in listed_subjects:
         return usual_subject
-    if info.state.subjects:
-        return next(iter(info.state.subjects))
-    keeps_subjects = not mirror.subject_transforms and mirror.name.startswith(("KV_", "OBJ_"))
-    return subject_of(mirror.name, name) if keeps_subjects else usual_subject
+    if listed_subjects:
+        return listed_subjects[0]
+    keeps_origin_subjects = not mirror.subject_transforms and mirror.name.startswith(("KV_", "OBJ_"))
+    return subject_of(mirror.name, name) if keeps_origin_subjects else usual_subject
 
 
 async def _last_if_listed(reader: StreamReader, subject: str, info: StreamInfo) -> Evidence[Revision | None]:
@@ -213,9 +231,10 @@ async def _has_object(store: StreamReader, name: str) -> Evidence[bool]:
 
 
 async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo) -> None:
-    """Set ``entry.direct_reads`` to the results of direct gets. If one differs from the leader, wait and repeat.
+    """Ask the replicas for the key with direct gets, and set ``entry.direct_reads`` to their results.
 
-    The wait lets a healthy replica catch up. The leader is then asked again, in case a client has changed the key.
+    If a result differs from the leader's revision, the gets are repeated. If the replicas cannot be asked or compared,
+    ``entry.direct_reads`` gets the reason.
     """
     if not info.config.allow_direct:
         entry.direct_reads = Missing.of(Reason.NOT_READ, "followers", "cannot be asked without allow_direct")
@@ -223,27 +242,41 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
     if not entry.is_from_leader:
         entry.direct_reads = Missing.of(Reason.NOT_ALLOWED, f"$JS.API.STREAM.MSG.GET.{reader.stream}")
         return
+
     last = entry.last.get()
     leader_sequence = last.sequence if last else 0
     reads = await _direct_reads(reader, subject, info, last)
     if isinstance(reads, Seen) and any(read.sequence != leader_sequence for read in reads.value):
-        await asyncio.sleep(_REPLICATION_SECONDS)
-        reads = await _direct_reads(reader, subject, info, last)
-        if entry.revisions:
-            current_last = await reader.last(subject)
-        else:
-            # the key was absent, and a get of a missing message counts as an API error, so check the state first
-            current_last = await _read_last(reader, subject)
-        if isinstance(current_last, Missing):
-            reads = current_last
-        elif isinstance(reads, Seen) and current_last.value != last:
-            # a client has changed the key, so only a revision before the expected one proves a fault
-            outdated = [read for read in reads.value if 0 < read.sequence < leader_sequence]
-            not_compared = Missing.of(
-                Reason.NOT_READ, "replicas", "were not compared, because clients change it meanwhile"
-            )
-            reads = Seen(outdated, reads.where) if outdated else not_compared
+        reads = await _repeat_direct_reads(reader, entry, subject, info)
     entry.direct_reads = reads
+
+
+async def _repeat_direct_reads(
+    reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo
+) -> Evidence[list[DirectRead]]:
+    """Wait for a healthy replica to catch up, then repeat the direct gets of a key and return their results.
+
+    The leader is asked again afterwards. If a client has changed the key meanwhile, only the results that are older
+    than the revision in ``entry`` prove a fault. Then return only those, or without any that nothing was compared.
+    """
+    expected_last = entry.last.get()
+    await asyncio.sleep(_REPLICATION_SECONDS)
+    reads = await _direct_reads(reader, subject, info, expected_last)
+    if entry.revisions:
+        current_last = await reader.last(subject)
+    else:
+        # the key was absent, and a get of a missing message counts as an API error, so check the state first
+        current_last = await _read_last(reader, subject)
+    if isinstance(current_last, Missing):
+        return current_last
+    if isinstance(reads, Missing) or current_last.value == expected_last:
+        return reads
+
+    expected_sequence = expected_last.sequence if expected_last else 0
+    stale_reads = [read for read in reads.value if 0 < read.sequence < expected_sequence]
+    if stale_reads:
+        return Seen(stale_reads, reads.where)
+    return Missing.of(Reason.NOT_READ, "replicas", "were not compared, because clients change it meanwhile")
 
 
 async def _direct_reads(
@@ -273,27 +306,32 @@ async def _direct_reads(
 async def _read_origins(
     entry: BucketEntry, subject: str, info: StreamInfo, account: str, cluster: Cluster, open_reader: OpenReader
 ) -> None:
-    """Add to an entry its last revision in each stream that its bucket mirrors or sources, or why that is unknown.
+    """Add to ``entry.origins`` the key's last revision in each stream that its bucket mirrors or sources.
 
-    ``subject``, ``info`` and ``account`` are those of the bucket. One last item stands for all origins above the limit.
+    An origin that cannot be read gets the reason instead. ``subject``, ``info`` and ``account`` are those of the
+    bucket. One last item stands for all origins above the limit.
     """
     upstreams = [info.config.mirror] if info.config.mirror else list(info.config.sources or ())
     for upstream in upstreams[:_MAX_ORIGINS]:
         external_api = upstream.external.get("api", "") if upstream.external else ""
         candidates = origins_of(upstream.name, external_api, account, cluster)
+        # streams of several accounts can have the origin's name
+        origin = candidates[0] if len(candidates) == 1 else None
+        origin_account = origin.account if origin is not None else ""
         origin_subject = _subject_in_origin(upstream, subject)
-        origin_account = candidates[0].account if len(candidates) == 1 else ""
+
         last: Evidence[Revision | None]
         if not origin_subject:
             last = Missing.of(Reason.NOT_READ, "a filter or transform", "may exclude or rename it")
-        elif not origin_account:
+        elif origin is None or not origin_account:
             last = Missing.of(Reason.UNKNOWN, detail="its account")
-        elif not candidates[0].by_leader:
+        elif not origin.by_leader:
             last = Missing.of(Reason.UNKNOWN, detail="its leader")
         else:
             reader = await open_reader(origin_account, upstream.name)
             last = reader if isinstance(reader, Missing) else await _read_last(reader, origin_subject)
         entry.origins.append(OriginEntry(origin_account, upstream.name, last))
+
     if len(upstreams) > _MAX_ORIGINS:
         not_read = Missing.of(Reason.NOT_READ, f"only {_MAX_ORIGINS} sources", "are read")
         entry.origins.append(OriginEntry("", upstreams[_MAX_ORIGINS].name, not_read))
@@ -302,19 +340,20 @@ async def _read_origins(
 def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stream]:
     """Return the streams called ``name`` that can be the origin of a mirror or a source in ``account``.
 
-    ``api`` is its external API prefix. Without one, the origin is in the same account. With one, it is in an account
-    from which this one imports.
+    ``api`` is the external API prefix of the mirror or the source. Without a prefix, the origin is in the same
+    account. With one, it is in another account from which ``account`` imports. The list is empty if the imports are
+    unknown.
     """
-    named = [stream for stream in cluster.streams if stream.name == name]
+    streams_with_name = [stream for stream in cluster.streams if stream.name == name]
     if not api:
-        return [stream for stream in named if stream.account == account]
+        return [stream for stream in streams_with_name if stream.account == account]
     if api.startswith("$JS."):
         return []  # another JetStream domain
     importer = cluster.account(account)
     if importer is None or importer.token.imports is None:
         return []
     exporters = {exporter for exporter, _ in importer.token.imports}
-    return [stream for stream in named if stream.account in exporters and stream.account != account]
+    return [stream for stream in streams_with_name if stream.account in exporters and stream.account != account]
 
 
 def _subject_in_origin(upstream: Upstream, subject: str) -> str:

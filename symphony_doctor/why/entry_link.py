@@ -26,7 +26,7 @@ _EXPIRY_DELAY_SECONDS: Final = 10.0
 """Seconds by which a healthy server can be late with the removal of a message."""
 
 _MAX_SHOWN_REVISIONS: Final = 3
-_LONGEST_NAME: Final = 100
+_MAX_NAME_CHARACTERS: Final = 100
 _REMOVALS: Final = {
     Operation.DELETED: "was deleted by a client",
     Operation.PURGED: "was purged by a client",
@@ -44,7 +44,7 @@ def key_link(context: RequestContext) -> Iterator[Note]:
     if _WRONG_LAST_SEQUENCE not in context.error.codes or not isinstance(entry, BucketEntry):
         return
     if entry.is_from_leader and isinstance(entry.last, Seen):
-        yield from _wrong_revision(context, entry, entry.last.value)
+        yield from _explain_wrong_revision(context, entry, entry.last.value)
 
 
 def object_link(context: RequestContext) -> Iterator[Note]:
@@ -55,7 +55,7 @@ def object_link(context: RequestContext) -> Iterator[Note]:
 
 def label_of(context: RequestContext) -> str:
     """Return ``key NAME`` or ``object NAME``."""
-    return f"{'object' if _is_object(context) else 'key'} {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
+    return f"{'object' if _is_object(context) else 'key'} {cut_middle(context.complaint.entry, _MAX_NAME_CHARACTERS)}"
 
 
 def now_of(context: RequestContext, entry: BucketEntry) -> float:
@@ -85,7 +85,11 @@ def _is_object(context: RequestContext) -> bool:
 
 
 def _judge_entry(context: RequestContext) -> Iterator[Note]:
-    """Yield whether the key or the object is invalid, not seen, unreadable, absent, present or removed."""
+    """Yield the state of the key or the object that the complaint names.
+
+    The cases, in their order: its name is invalid; it could not be read; the stream lists it, but a get finds
+    nothing; it has no message; it has a value; its last message is a marker of its removal.
+    """
     complaint = context.complaint
     # None if no read was tried, Missing if it failed
     entry = context.live.entry
@@ -108,31 +112,34 @@ def _judge_entry(context: RequestContext) -> Iterator[Note]:
         fix = f"Check the stored copies with {doctor_command('verify')}, which offers the repair"
         yield failed(title, fix, "A server also returns 'not found' for a message that is damaged.")
     elif entry.last.value is None:
-        yield _absent(context, entry)
+        yield _absent_entry_note(context, entry)
     elif entry.last.value.operation is Operation.WRITTEN:
-        yield from _present(context, entry, entry.last.value)
+        yield from _judge_present_entry(context, entry, entry.last.value)
     else:
-        yield _removed(context, entry, entry.last.value)
+        yield _removed_entry_note(context, entry, entry.last.value)
 
 
-def _wrong_revision(context: RequestContext, entry: BucketEntry, last: Revision | None) -> Iterator[Note]:
-    """Explain the error "wrong last sequence" by ``last``, the key's last revision; ``None`` if it has no message.
+def _explain_wrong_revision(context: RequestContext, entry: BucketEntry, last: Revision | None) -> Iterator[Note]:
+    """Yield the cause of the error "wrong last sequence": the client has expected another revision of the key.
 
-    The cause is certain only if the error names exactly that revision.
+    ``last`` is the key's last revision, or ``None`` if it has no message. The error names the revision that the key had
+    at that time. The cause is certain only if the key still has exactly that revision.
     """
     label = label_of(context)
     if last is None:
         title = f"{entry.stream} has no revision of {label}, so it refuses an update"
         yield failed(title, "Let the client create or put the key", _possible_removals(entry), is_sure=False)
         return
-    sequence_match = re.search(r"(?i)wrong last sequence: (\d{1,19})", context.complaint.error)
-    is_same = sequence_match is not None and int(sequence_match[1]) == last.sequence
+
+    match = re.search(r"(?i)wrong last sequence: (\d{1,19})", context.complaint.error)
+    sequence_in_error = match[1] if match else ""
+    is_unchanged = bool(sequence_in_error) and int(sequence_in_error) == last.sequence
     title = f"The {label} has revision {last.sequence}, so a create or an update of another revision is refused"
     detail = f"That revision was {last.operation} {age_of(last, now_of(context, entry))}."
-    if sequence_match is not None and int(sequence_match[1]) < last.sequence:
-        detail += f" The error names {sequence_match[1]}, so a client has changed the key since."
+    if sequence_in_error and int(sequence_in_error) < last.sequence:
+        detail += f" The error names {sequence_in_error}, so a client has changed the key since."
     fix = "Let the client get the key and update it with its revision, or put it without one"
-    yield failed(title, fix, detail, is_sure=is_same)
+    yield failed(title, fix, detail, is_sure=is_unchanged)
 
 
 def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
@@ -146,7 +153,7 @@ def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str
     return failed(title, fix, detail, is_sure=is_sure and is_read(context))
 
 
-def _absent(context: RequestContext, entry: BucketEntry) -> Note:
+def _absent_entry_note(context: RequestContext, entry: BucketEntry) -> Note:
     """Return the fault that the bucket has no message for the key, with possible reasons and similar names."""
     label = label_of(context)
     is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
@@ -180,16 +187,28 @@ def _possible_removals(entry: BucketEntry) -> str:
     return f"Either it was never stored here, or it was removed and has no marker: by {', '.join(causes)}."
 
 
-def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> Note:
-    """Return the fault that the last revision is a marker of a deletion, a purge or an expiry."""
+def _removed_entry_note(context: RequestContext, entry: BucketEntry, marker: Revision) -> Note:
+    """Return the fault that a key or an object was removed: its last revision marks a deletion, a purge or an expiry.
+
+    The remedy depends on whether it has expired, and on whether the bucket still has an earlier value.
+    """
     now = now_of(context, entry)
     label = label_of(context)
-    title = f"{label[0].upper()}{label[1:]} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
+    capitalised_label = label[0].upper() + label[1:]
+    title = f"{capitalised_label} {_REMOVALS[marker.operation]} {age_of(marker, now)}"
+
+    has_expired = marker.operation is Operation.EXPIRED
+    is_marker_of_client = marker.operation in {Operation.DELETED, Operation.PURGED}
+    max_age = entry.info.value.config.max_age if isinstance(entry.info, Seen) else 0
     detail = f"The marker is revision {marker.sequence} of {clock(marker.stored_at)} UTC."
-    if marker.operation in {Operation.DELETED, Operation.PURGED} and not _is_object(context):
+    if is_marker_of_client and not _is_object(context):
         detail += " Any write with the header KV-Operation is such a marker."
+    if has_expired and max_age:
+        detail += f" The bucket has a max_age of {duration(max_age / NANOSECONDS)}."
+    detail = f"{detail} {_describe_history(entry, now)}".strip()
+
     earlier_values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
-    if marker.operation is Operation.EXPIRED:
+    if has_expired:
         fix = "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"
     elif earlier_values:
         fix = (
@@ -198,13 +217,10 @@ def _removed(context: RequestContext, entry: BucketEntry, marker: Revision) -> N
         )
     else:
         fix = f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
-    if isinstance(entry.info, Seen) and entry.info.value.config.max_age and marker.operation is Operation.EXPIRED:
-        detail += f" The bucket has a max_age of {duration(entry.info.value.config.max_age / NANOSECONDS)}."
-    detail = f"{detail} {_history(entry, now)}".strip()
     return _fault_of_reading(context, title, fix, detail, is_sure=entry.is_from_leader)
 
 
-def _history(entry: BucketEntry, now: float) -> str:
+def _describe_history(entry: BucketEntry, now: float) -> str:
     """Return a sentence on the revisions before the last one, the newest first; empty without any."""
     shown = list(reversed(entry.earlier[-_MAX_SHOWN_REVISIONS:]))
     parts = [f"revision {revision.sequence} {revision.operation} {age_of(revision, now)}" for revision in shown]
@@ -214,13 +230,19 @@ def _history(entry: BucketEntry, now: float) -> str:
     return f"Earlier: {', '.join(parts)}." if parts else ""
 
 
-def _present(context: RequestContext, entry: BucketEntry, last: Revision) -> Iterator[Note]:
-    """Describe a key or an object that has a value, and yield the faults of its expiry and of an object's content."""
+def _judge_present_entry(context: RequestContext, entry: BucketEntry, last: Revision) -> Iterator[Note]:
+    """Yield a description of a key or an object that has a value, and then its faults.
+
+    ``last`` is the revision with that value. The faults: it should have expired by now; it never expires, although
+    it seems meant to; or the content of an object is incomplete.
+    """
     now = now_of(context, entry)
-    lifetime = _lifetime(last, entry.info.value.config) if isinstance(entry.info, Seen) else math.inf
+    lifetime = _lifetime_seconds(last, entry.info.value.config) if isinstance(entry.info, Seen) else math.inf
     expires_at = last.stored_at + lifetime
     yield Note(_describe_value(entry, last, expires_at, now))
-    history = f"Revision {last.sequence} was written at {clock(last.stored_at)} UTC. {_history(entry, now)}".strip()
+    history = (
+        f"Revision {last.sequence} was written at {clock(last.stored_at)} UTC. {_describe_history(entry, now)}".strip()
+    )
     yield Note(history)
     if isinstance(entry.info, Missing):
         yield unseen(entry.info)
@@ -233,7 +255,7 @@ def _present(context: RequestContext, entry: BucketEntry, last: Revision) -> Ite
         yield failed(title, fix, detail, is_sure=not context.error.cause)
     elif lifetime == math.inf and NO_MESSAGE not in context.error.codes:
         # a value that never expires may be the complaint, unless the error is "key not found"
-        yield from _without_lifetime(context, entry, last, history)
+        yield from _judge_missing_ttl(context, entry, last, history)
     if _is_object(context):
         yield from _judge_object_content(context, entry, last.description)
 
@@ -260,7 +282,7 @@ def _describe_value(entry: BucketEntry, last: Revision, expires_at: float, now: 
     return ", ".join(facts)
 
 
-def _lifetime(revision: Revision, config: InfoConfig) -> float:
+def _lifetime_seconds(revision: Revision, config: InfoConfig) -> float:
     """Return the seconds after which the server removes a value; infinite if it does not.
 
     A TTL of ``never`` (infinite) overrides max_age. Otherwise the shorter of max_age and an allowed TTL counts.
@@ -275,7 +297,7 @@ def _lifetime(revision: Revision, config: InfoConfig) -> float:
     return min(max_age, max(revision.ttl, min_ttl))
 
 
-def _without_lifetime(context: RequestContext, entry: BucketEntry, last: Revision, history: str) -> Iterator[Note]:
+def _judge_missing_ttl(context: RequestContext, entry: BucketEntry, last: Revision, history: str) -> Iterator[Note]:
     """Yield a possible cause if a value that never expires seems meant to: its TTL is missing or has no effect.
 
     ``history`` is a text on the key's revisions, which ends the detail.
@@ -304,7 +326,7 @@ def _judge_object_content(
 
     A link is an object that refers to another object or store. ``description`` is ``None`` if it could not be parsed.
     """
-    name = f"Object {cut_middle(context.complaint.entry, _LONGEST_NAME)}"
+    name = f"Object {cut_middle(context.complaint.entry, _MAX_NAME_CHARACTERS)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:
         yield possible(f"{name} has a description in an unknown form", fix)

@@ -38,10 +38,11 @@ def listed_streams(context: RequestContext) -> set[str]:
 
 
 def gaps_in_streams(context: RequestContext) -> list[Note]:
-    """Return the reasons why the account may have streams whose names are unknown.
+    """Return the reasons why the account may have streams that the diagnosis has not seen; empty if all are known.
 
-    The meta leader's list of the streams is complete. Without it, every peer of the meta group must have reported its
-    own streams. If a node has not, the failure of that list is the preferred reason.
+    The meta leader's list of the streams is complete. Without that list, every peer of the meta group must have
+    reported its own streams. If a node has not, and the request for the list has failed too, that failure is the
+    reason.
     """
     listing = _listing(context)
     nodes = context.cluster.nodes

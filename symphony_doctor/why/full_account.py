@@ -26,16 +26,17 @@ def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int)
     for stream in streams_in_tier(context, is_file=is_file, replicas=replicas):
         state = retention.led_state(stream)
         if state is None:
-            are_all_seen = False
+            are_all_seen = False  # its leader has not reported its size
         elif state.stored_bytes:
             states.append(state)
     if not states:
         return Filling("", "Remove data that is not needed")
+
     states.sort(key=_replicated_bytes, reverse=True)
-    listing = ", ".join(
-        f"{state.config.name} ({size_words(_replicated_bytes(state))})" for state in states[:_MAX_NAMED]
-    )
-    detail = f"The largest streams{'' if are_all_seen else ' that were seen'}: {listing}."
+    labels = [f"{state.config.name} ({size_words(_replicated_bytes(state))})" for state in states[:_MAX_NAMED]]
+    qualifier = "" if are_all_seen else " that were seen"
+    detail = f"The largest streams{qualifier}: {', '.join(labels)}."
+
     largest = states[0]
     if largest.config.name != context.complaint.stream:
         option = shell_line("--stream", largest.config.name)

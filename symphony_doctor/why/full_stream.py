@@ -39,7 +39,7 @@ _ABANDONED: Final = 300.0
 
 _MARKER_HEADER_BYTES: Final = 35
 _MAX_NAMED: Final = 3
-_LONGEST_NAME: Final = 60
+_MAX_NAME_CHARACTERS: Final = 60
 
 
 class Filling(Struct, frozen=True):
@@ -50,9 +50,10 @@ class Filling(Struct, frozen=True):
 
 
 def full_stream(context: RequestContext) -> Iterator[Note]:
-    """Yield the limit at which the stream refuses messages, with the data that fills it.
+    """Yield the limit at which the request's stream refuses messages, with the data that fills the stream.
 
-    A limit of the whole stream is judged first, and otherwise the limit for each subject.
+    A limit of the whole stream is judged first, and otherwise the limit for each subject. Yield nothing if no leader
+    has reported the stream's state, or if a full stream cannot explain the complaint.
     """
     state = retention.led_state(context.stream)
     is_full_stream_error = context.error.is_of_full_stream
@@ -61,22 +62,24 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
     is_unrelated = (is_read or kinds_that_cause(context.complaint.error)) and not is_full_stream_error
     if state is None or is_unrelated:
         return
-    # ``lacking`` is the reason to show if the contents were not requested
-    contents = context.live.contents or context.live.lacking
-    if limit := reached_limit(state, context.error):
+
+    if limit_name := reached_limit(state, context.error):
         if _has_given_up(context):
             # the check for messages that no consumer will deliver
             yield from context.finding_notes("CO005")
-        filling = filling_of(context, state, limit)
+        filling = filling_of(context, state, limit_name)
         is_sure = is_full_stream_error or not context.complaint.is_read
-        fix = f"{filling.fix}. Otherwise raise {limit}"
-        note = failed(_title(state, limit), fix, filling.detail, is_sure=is_sure)
-        # JS009 reports the same limit; this note must be shown before that finding
+        fix = f"{filling.fix}. Otherwise raise {limit_name}"
+        note = failed(_full_stream_title(state, limit_name), fix, filling.detail, is_sure=is_sure)
+        # the check JS009 reports the same limit, but this note frees room, so it is shown first
         yield ahead_of(context.finding_notes("JS009"), note)
-    elif limit_of_subjects(state) and isinstance(contents, Missing):
-        yield unseen(contents)
-    elif limit_of_subjects(state) and isinstance(contents, Contents):
-        yield from _full_subjects(state, contents, is_refused=is_full_stream_error)
+    elif limit_of_subjects(state):
+        # ``lacking`` is the reason to show if the contents were not requested
+        contents = context.live.contents or context.live.lacking
+        if isinstance(contents, Missing):
+            yield unseen(contents)
+        else:
+            yield from _full_subjects(state, contents, is_refused=is_full_stream_error)
 
 
 def ahead_of(findings: Iterable[Note], note: Note) -> Note:
@@ -90,7 +93,7 @@ def ahead_of(findings: Iterable[Note], note: Note) -> Note:
     return replace(note, cause=replace(note.cause, severity=min(severity, Severity.ERROR)))
 
 
-def _title(state: StreamState, limit: str) -> str:
+def _full_stream_title(state: StreamState, limit: str) -> str:
     """Return a title that compares the use of a stream with its ``max_msgs`` or ``max_bytes``."""
     maximum = retention.number(state.config, limit)
     if limit == "max_msgs":
@@ -122,7 +125,7 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
     full_subjects = sorted(subject for subject, count in contents.subjects.value.items() if count >= maximum)
     if not full_subjects:
         return
-    names = first_few((cut_middle(subject, _LONGEST_NAME) for subject in full_subjects), _MAX_NAMED)
+    names = first_few((cut_middle(subject, _MAX_NAME_CHARACTERS) for subject in full_subjects), _MAX_NAMED)
     title = f"Stream {state.config.name} refuses messages on {names}"
     detail = f"It keeps {plural(maximum, 'message')} for each subject, and has discard_new_per_subject."
     if retention.removes_acknowledged(state.config):
@@ -166,23 +169,31 @@ def _subject_counts(contents: Contents | Missing) -> dict[str, int]:
 
 
 def _most_frequent(counts: Mapping[str, int]) -> str:
-    """Name the subjects with the most messages. ``counts`` has the number of messages of each subject.
+    """Return a text with the subjects that have the most messages, such as ``a.b.> (900), a.c.> (80)``.
 
-    Until one has a notable share, they are grouped by ever shorter prefixes: ``a.b.c``, then ``a.b.>``, then ``a.>``.
+    ``counts`` has the number of messages of each subject. Until one entry has a notable share of them, the subjects are
+    grouped by ever shorter prefixes: ``a.b.c``, then ``a.b.>``, then ``a.>``.
     """
-    total = sum(counts.values())
+    notable_count = _NOTABLE_SHARE * sum(counts.values())
+    longest_prefix_tokens = max((subject.count(".") for subject in counts), default=0)
+    prefix_tokens = min(8, longest_prefix_tokens)
     counts_by_group = Counter(counts)
-    prefix_tokens = min(8, max((subject.count(".") for subject in counts), default=0))
-    while prefix_tokens > 0 and max(counts_by_group.values()) < _NOTABLE_SHARE * total:
-        counts_by_group = Counter()
-        for subject, count in counts.items():
-            tokens = subject.split(".")
-            if len(tokens) > prefix_tokens:
-                tokens = [*tokens[:prefix_tokens], ">"]
-            counts_by_group[".".join(tokens)] += count
+    while prefix_tokens > 0 and max(counts_by_group.values()) < notable_count:
+        counts_by_group = _count_by_prefix(counts, prefix_tokens)
         prefix_tokens -= 1
     largest_groups = counts_by_group.most_common(_MAX_NAMED)
-    return ", ".join(f"{cut_middle(subject, _LONGEST_NAME)} ({count:,})" for subject, count in largest_groups)
+    return ", ".join(f"{cut_middle(subject, _MAX_NAME_CHARACTERS)} ({count:,})" for subject, count in largest_groups)
+
+
+def _count_by_prefix(counts: Mapping[str, int], prefix_tokens: int) -> Counter[str]:
+    """Add up the counts of the subjects that begin with the same tokens, under a pattern such as ``a.b.>``."""
+    counts_by_prefix = Counter[str]()
+    for subject, count in counts.items():
+        tokens = subject.split(".")
+        if len(tokens) > prefix_tokens:
+            tokens = [*tokens[:prefix_tokens], ">"]
+        counts_by_prefix[".".join(tokens)] += count
+    return counts_by_prefix
 
 
 def _subjects_sentence(contents: Contents | Missing) -> str:
@@ -225,29 +236,31 @@ def _general_filling(context: RequestContext, state: StreamState, contents: Cont
 
 
 def _queue_filling(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling | None:
-    """Explain a full work queue or interest stream; ``None`` if no explanation fits.
+    """Explain why a work queue or an interest stream is full, although it removes acknowledged messages.
 
     The first of these counts: it has no consumer; more messages match no consumer's filter than wait for the slowest
-    consumer; a notable share waits for that consumer. The first two need the complete list of consumers.
+    consumer; a notable share waits for that consumer. The first two need the complete list of consumers. Return
+    ``None`` if no explanation fits.
     """
     evidence = consumers_of(context)
     consumers = items_of(evidence)
     are_all_known = isinstance(evidence, Seen) and evidence.lacking is None and len(consumers) >= state.consumers
-    age_sentence = _oldest_sentence(context, state)
     if are_all_known and not consumers:
         detail = f"It has no consumer, so no message is removed. {_subjects_sentence(contents)}".strip()
         return Filling(detail, "Create a consumer and start its client: it then gets these messages")
-    unselected_counts = _unread_subjects(consumers, _subject_counts(contents)) if are_all_known else {}
+
+    age_sentence = _oldest_sentence(context, state)
     # only the leader of a consumer reports true counts
-    with_leader = [consumer for consumer in consumers if not consumer.is_of_follower]
-    slowest = max(with_leader, key=lambda consumer: consumer.num_pending + consumer.num_ack_pending, default=None)
-    backlog = slowest.num_pending + slowest.num_ack_pending if slowest else 0
-    if sum(unselected_counts.values()) > backlog:
-        detail = (
-            f"No consumer selects {sum(unselected_counts.values()):,} of its messages: "
-            f"{_most_frequent(unselected_counts)}. {age_sentence}"
-        )
+    counted_consumers = [consumer for consumer in consumers if not consumer.is_of_follower]
+    slowest = max(counted_consumers, key=_backlog_of, default=None)
+    backlog = _backlog_of(slowest) if slowest else 0
+    unselected_by_subject = _unselected_subjects(consumers, _subject_counts(contents)) if are_all_known else {}
+    unselected_count = sum(unselected_by_subject.values())
+    if unselected_count > backlog:
+        subjects = _most_frequent(unselected_by_subject)
+        detail = f"No consumer selects {unselected_count:,} of its messages: {subjects}. {age_sentence}"
         return Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
+
     if slowest is None or backlog < _NOTABLE_SHARE * state.messages:
         return None
     detail = (
@@ -258,7 +271,12 @@ def _queue_filling(context: RequestContext, state: StreamState, contents: Conten
     return Filling(detail, f"{action}: each acknowledgement makes room. Deleting the consumer can lose its messages")
 
 
-def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, int]) -> dict[str, int]:
+def _backlog_of(consumer: ConsumerState) -> int:
+    """Return the number of messages that a consumer has not acknowledged, whether it has delivered them or not."""
+    return consumer.num_pending + consumer.num_ack_pending
+
+
+def _unselected_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, int]) -> dict[str, int]:
     """Return the subjects that no consumer selects, with their numbers of messages."""
     filters: set[str] = set()
     for consumer in consumers:
@@ -274,7 +292,8 @@ def _unread_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[str, 
 def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filling | None:
     """Explain a full key-value bucket by its delete markers or its earlier revisions; ``None`` if both are few.
 
-    ``limit`` is the reached one: ``max_bytes`` or ``max_msgs``.
+    The share of the markers is estimated from the sampled messages. ``limit`` is the name of the limit that the
+    bucket has reached: ``max_bytes`` or ``max_msgs``.
     """
     bucket = own_name(state.config.name)
     samples = contents.samples
@@ -342,7 +361,7 @@ def _largest_objects(contents: Contents) -> Filling | None:
     if not sizes:
         return None
     largest = sorted(sizes, key=lambda subject_and_size: subject_and_size[1], reverse=True)[:_MAX_NAMED]
-    labels = [f"{cut_middle(name_in(subject), _LONGEST_NAME)} ({size_words(size)})" for subject, size in largest]
+    labels = [f"{cut_middle(name_in(subject), _MAX_NAME_CHARACTERS)} ({size_words(size)})" for subject, size in largest]
     among = "" if contents.has_all_descriptions else f" of {len(contents.samples):,} that were read"
     fix = f"Delete the objects that are not needed. {doctor_command('backup save')} keeps a copy"
     return Filling(f"The largest objects{among}: {', '.join(labels)}.", fix)

@@ -28,21 +28,23 @@ _HASTY_RESTART_SECONDS: Final = 2 * timing.ELECTION_TIMEOUT_MAX
 
 
 def past_events(context: RequestContext) -> Iterator[Note]:
-    """Yield the events that can explain a past error: the last incident, and recent restarts and elections.
+    """Yield as possible causes the events that can explain a past error: the last incident, restarts and elections.
 
-    The incident comes first only if it is recent.
+    A recent incident comes before the recent restarts and elections, and an older incident after them. A node whose
+    start time is unknown gets a note too, because it may have restarted.
     """
     now = context.cluster.observed_at
-    incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
-    if incidents and now - incidents[-1].until < _RECENT_SECONDS:
-        yield _incident(incidents[-1], now)
+    ended_incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
+    last_incident = ended_incidents[-1] if ended_incidents else None
+    if last_incident is not None and now - last_incident.until < _RECENT_SECONDS:
+        yield _incident(last_incident, now)
     if changes := recent_changes(context):
         fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
-        yield possible(
-            join_names(changes), fix, "Requests fail until clients have reconnected and leaders are elected."
-        )
-    if incidents and now - incidents[-1].until >= _RECENT_SECONDS:
-        yield _incident(incidents[-1], now)
+        detail = "Requests fail until clients have reconnected and leaders are elected."
+        yield possible(join_names(changes), fix, detail)
+    if last_incident is not None and now - last_incident.until >= _RECENT_SECONDS:
+        yield _incident(last_incident, now)
+
     for node in context.cluster.nodes:
         if _started_at(node) is None:
             yield unchecked("the time of its start is unknown", node.name)
@@ -61,7 +63,10 @@ def _incident(episode: Episode, now: float) -> Note:
 
 
 def recent_changes(context: RequestContext) -> list[str]:
-    """Describe the recent restarts of nodes, and a recent change of the leader of the request's stream."""
+    """Return a phrase for each recent restart of a node, and for a recent change of the stream's leader.
+
+    An example is ``node1 was restarted 3 min ago``. The first start of a node and the first election do not count.
+    """
     now = context.cluster.observed_at
     stream_creation_times = [stream.state.created_at for stream in context.cluster.streams if stream.state]
     # a start before the oldest stream was created is taken as the first start, not as a restart
@@ -71,14 +76,17 @@ def recent_changes(context: RequestContext) -> list[str]:
         started_at = _started_at(node)
         if started_at is not None and started_at > first_creation:
             time_by_change[f"{node.name} was restarted"] = started_at
+
     state = context.stream.state if context.stream else None
     if state and state.led_since > state.created_at + _FIRST_ELECTION_SECONDS:
         time_by_change[f"{state.leader} became the leader of {state.config.name}"] = state.led_since
-    return [
-        f"{change} {duration(now - time)} ago"
-        for change, time in time_by_change.items()
-        if now - time < _RECENT_SECONDS
-    ]
+
+    phrases = []
+    for change, changed_at in time_by_change.items():
+        age_seconds = now - changed_at
+        if age_seconds < _RECENT_SECONDS:
+            phrases.append(f"{change} {duration(age_seconds)} ago")
+    return phrases
 
 
 def _started_at(node: Node) -> float | None:
@@ -116,26 +124,27 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
 
 
 def _loss_by_restarts(
-    context: RequestContext, stream: Stream, state: StreamState, starts: dict[str, float]
+    context: RequestContext, stream: Stream, state: StreamState, started_at_by_node: dict[str, float]
 ) -> Iterator[Note]:
     """Yield a certain or possible loss for a stream in memory that has no message from before its nodes restarted.
 
-    ``starts`` has the time of the last start by node. The loss is certain if all were down at once, or if a consumer is
-    ahead of the stream. It is possible if the sequence begins at 1, or if the restarts were close together.
+    The loss is certain if all its nodes were down at once, or if a consumer is ahead of the stream. It is possible if
+    the stream's sequence begins at 1, or if the restarts were close together. Otherwise nothing is yielded.
 
-    A loss is current if it is recent, or if nothing was stored since. Any other is reported only until max_age would
-    have removed the messages anyway.
+    An old loss is reported only if nothing was stored since, or until max_age would have removed the messages anyway.
     """
-    last_start = max(starts.values())
-    seconds_between_starts = last_start - min(starts.values())
-    is_together = seconds_between_starts < timing.HEARTBEAT or _were_all_down(context, set(starts))
-    is_certain = is_together or _has_consumer_ahead(context, stream, state)
-    node_names = join_names(sorted(starts))
-    age = duration(context.cluster.observed_at - last_start)
+    last_start = max(started_at_by_node.values())
+    seconds_between_starts = last_start - min(started_at_by_node.values())
+    seconds_since_start = context.cluster.observed_at - last_start
+    were_down_together = seconds_between_starts < timing.HEARTBEAT or _were_all_down(context, set(started_at_by_node))
+    is_loss_certain = were_down_together or _has_consumer_ahead(context, stream, state)
+
+    node_names = join_names(sorted(started_at_by_node))
+    age = duration(seconds_since_start)
     title = f"Stream {stream.name} is in memory, and has no message from before {node_names} restarted"
-    if is_certain:
-        how = " together" if is_together and len(starts) > 1 else ""
-        title = f"Stream {stream.name} is in memory, and became empty when {node_names} restarted{how}"
+    if is_loss_certain:
+        together = " together" if were_down_together and len(started_at_by_node) > 1 else ""
+        title = f"Stream {stream.name} is in memory, and became empty when {node_names} restarted{together}"
         detail = f"That was {age} ago. All messages from before are lost."
     elif state.first_sequence <= 1:
         detail = f"That was {age} ago. Its sequence begins after that time, so any earlier messages are lost."
@@ -145,16 +154,18 @@ def _loss_by_restarts(
             "Unless each replica caught up before the next restart, the messages of that time are lost."
         )
     else:
-        return
+        return  # nothing suggests a loss
+
     fix = (
         "Publish the lost messages again, and create the stream with file storage. "
         f"Restart nodes with {doctor_command('restart')}, which waits for the replicas"
     )
+    is_recent_or_still_empty = not state.last_sequence or seconds_since_start < _RECENT_SECONDS
     # a loss explains a failed read, such as the routine "key not found", but not a refused write
     is_about_reading = not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
-    is_current = not state.last_sequence or context.cluster.observed_at - last_start < _RECENT_SECONDS
-    if is_current or _is_within_max_age(context, state, last_start):
-        yield failed(title, fix, detail, is_sure=is_certain and is_about_reading and is_current)
+    explains_complaint = is_loss_certain and is_about_reading and is_recent_or_still_empty
+    if is_recent_or_still_empty or _is_within_max_age(context, state, last_start):
+        yield failed(title, fix, detail, is_sure=explains_complaint)
 
 
 def _is_within_max_age(context: RequestContext, state: StreamState, lost_at: float) -> bool:

@@ -103,21 +103,20 @@ class Inquiry:
         return _first_client(self._system_clients)
 
     async def follow(self, complaint: Complaint, given: Credentials | None) -> None:
-        """Collect the live evidence about a complaint: first through the system account, then as a user of its account.
+        """Collect in ``live`` the evidence about a complaint that the diagnosis lacks.
 
-        That user is the ``given`` one of ``--as``, or else the doctor's own.
+        First the system account reads the connections, the accounts and the subscriptions on the request's path. Then
+        the doctor logs in to the complaint's account, as the ``given`` user of ``--as`` or else with its own access.
+        There it sends harmless reads and traces a message. Last it reads the stored data and the consumers.
         """
         live = self._live
         account = complaint.account
         await self.log_in_to_system()
-        # state=1 selects the closed connections
-        read_closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
-        live.closed, _ = await asyncio.gather(read_closed, self._read_account(account))
-        if account:
-            live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MAX_CLIENTS, auth=True)
+        await self._read_connections(account)
+
         # a trace needs a login to the account. With one, a sample subject of the stream can replace a missing subject
-        can_trace = given or self._access.has_key(account, self._cluster)
-        subject = complaint.traced_subject(self._cluster) if can_trace else complaint.subject
+        can_log_in = given or self._access.has_key(account, self._cluster)
+        subject = complaint.traced_subject(self._cluster) if can_log_in else complaint.subject
         is_traceable = False
         if subject:
             is_traceable = await self._follow_subject(account, subject)
@@ -130,23 +129,31 @@ class Inquiry:
         if is_traceable:
             publish_permissions.append(subject)
         clients_by_node = await self._log_in_as_user(account, given, publish_permissions)
-        first_client = _first_client(clients_by_node)
-        if first_client and self._may_have_meta_leader():
-            live.usage = await _read_usage(first_client)
-            await send_reads(first_client, complaint, self._cluster, live)
+        user_client = _first_client(clients_by_node)
+        if user_client and self._may_have_meta_leader():
+            live.usage = await _read_usage(user_client)
+            await send_reads(user_client, complaint, self._cluster, live)
         if is_traceable:
-            live.traces = await _gather_by_node(
-                {node: _trace(client, subject) for node, client in clients_by_node.items()}
-            )
-        # the named key or object, and the contents of a full stream
-        await StoredInquiry(complaint, self._cluster, self._reading_client).read(live, first_client)
+            traces_by_node = {node: _trace(client, subject) for node, client in clients_by_node.items()}
+            live.traces = await _gather_by_node(traces_by_node)
 
+        # the named key or object, and the contents of a full stream
+        await StoredInquiry(complaint, self._cluster, self._reading_client).read(live, user_client)
         if self._cluster.stream(account, complaint.stream) is None:
-            return
+            return  # only a known stream can be asked for its consumers
         if self._system_clients:
             await self._read_consumers_as_system(complaint)
-        elif first_client:
-            await self._read_consumers_as_user(first_client, consumer_list_subject)
+        elif user_client:
+            await self._read_consumers_as_user(user_client, consumer_list_subject)
+
+    async def _read_connections(self, account: str) -> None:
+        """Record the last closed connections of all accounts, and the state and the open connections of ``account``."""
+        live = self._live
+        # state=1 selects the closed connections
+        read_closed = self.ask_each_server("CONNZ", state=1, sort="stop", limit=FIRST_PAGE, auth=True)
+        live.closed, _ = await asyncio.gather(read_closed, self._read_account(account))
+        if account:
+            live.clients = await self.ask_each_server("CONNZ", acc=account, sort="subs", limit=_MAX_CLIENTS, auth=True)
 
     def _may_have_meta_leader(self) -> bool:
         """Tell whether the meta group may have a leader. Without one, a request to the JetStream API times out."""
@@ -157,7 +164,11 @@ class Inquiry:
         return all(isinstance(listing.streams, Seen) for listing in self._cluster.listings)
 
     async def _read_consumers_as_system(self, complaint: Complaint) -> None:
-        """Read the consumers of the stream. If the complaint names a push consumer, read its clients too."""
+        """Record in ``live`` the consumers of the complaint's stream, through the system account.
+
+        If the complaint names a push consumer, also record the clients that subscribe to its deliver subject.
+        Nothing is requested if the account has no consumer and none is named, except after ``--listen``.
+        """
         live = self._live
         account = complaint.account
         has_consumers = any(consumer.account == account for consumer in reported_consumers(*self._nodes))
@@ -173,7 +184,10 @@ class Inquiry:
                 )
 
     async def _read_consumers_as_user(self, client: Client, subject: str) -> None:
-        """Read the first page of consumers with a CONSUMER.LIST request. If that fails, they stay unknown."""
+        """Record in ``live`` the first page of a stream's consumers. ``subject`` is that of the CONSUMER.LIST request.
+
+        If the request fails, nothing is recorded, so the consumers stay unknown.
+        """
         response = await _call(client, subject)
         if isinstance(response, Missing):
             return
@@ -204,10 +218,11 @@ class Inquiry:
     async def user_of(
         self, account: str, publish: Iterable[str], subscribe: Iterable[str] = (), extra_seconds: float = 0.0
     ) -> Credentials | None:
-        """Return the credentials that were given for an account, unless they have failed in the diagnosis.
+        """Return credentials with which the doctor can log in to an account; ``None`` if it has no access.
 
-        Otherwise make a short-lived user that may use its inbox and the subjects in ``publish`` and ``subscribe``.
-        ``extra_seconds`` extend its lifetime. Return ``None`` if no seed can sign it.
+        Credentials that were given for the account are preferred, unless they have failed in the diagnosis.
+        Otherwise a seed of the account signs a short-lived user, which may use only its inbox and the subjects in
+        ``publish`` and ``subscribe``. ``extra_seconds`` extend the lifetime of that user.
         """
         failed_sources = {access.source for access in self._cluster.access if access.failure}
         given = self._access.given.get(account)
@@ -256,7 +271,7 @@ class Inquiry:
         """Log in as the ``given`` user of ``--as``, else with the doctor's own access. Return the clients by node.
 
         ``publish`` has further subjects to allow if the doctor makes a user. The permissions of a given user are
-        recorded in ``live``, if possible as a server reports them.
+        recorded in ``live``: first those in its JWT, which the server's report replaces after a successful login.
         """
         live = self._live
         credentials: Credentials | None
@@ -266,12 +281,15 @@ class Inquiry:
             credentials = await self.user_of(account, (USER_INFO, *READ_REQUESTS, *publish))
         if credentials is None:
             return {}
+
         clients = await self._try_logins(account, credentials)
         client = _first_client(clients)
+        is_account_jwt_known = account in live.claims
         if given is not None and client:
             live.permissions = client.permissions
-        elif account not in live.claims:
-            live.permissions = None  # the unread JWT of the account can override those in the user's JWT
+        elif not is_account_jwt_known:
+            # the account's JWT can override the permissions in the user's JWT, so these are unknown
+            live.permissions = None
         return clients
 
     async def with_permissions(self, account: str, credentials: Credentials) -> Credentials:
@@ -362,22 +380,30 @@ class Inquiry:
             live.claims[account_key] = (claims_of(newest).get("nats") or {}) | validity
 
     async def _read_exporters(self, complaint: Complaint) -> None:
-        """Read the accounts from which the complaint's subject is imported, or its stream may copy.
+        """Read the accounts from which the complaint's account imports the request's subject.
 
-        The path of a subject lacks those whose import is not in effect.
+        Following the subject reaches only the accounts whose import is in effect. This also reads the exporter of a
+        broken import. If the stream copies from another account, all imports count.
         """
         declared = self._live.declared(complaint.account) or AccountState()
         origins = origins_of(self._cluster.stream(complaint.account, complaint.stream))
-        if any(origin.api_prefix for origin in origins):
+        has_external_origin = any(origin.api_prefix for origin in origins)
+        if has_external_origin:
+            # a mirror or a source needs the consumer API, so those imports come first
             imports = sorted(declared.imports, key=lambda share: "CONSUMER" not in share.subject)
         else:
             subjects = [hop.subject for hop in self._live.hops if hop.account == complaint.account]
             imports = [share for share in declared.imports if any_overlap((share.local,), subjects)]
-        for exporter in list(dict.fromkeys(share.account for share in imports))[:_MAX_HOPS]:
+        exporters = list(dict.fromkeys(share.account for share in imports))
+        for exporter in exporters[:_MAX_HOPS]:
             await self._read_account(exporter)
 
     async def _account_jwts(self, account_key: str) -> list[bytes]:
-        """Return the JWTs of an account that the servers have loaded, else those in files, else one from a lookup."""
+        """Return the JWTs of an account from the first source that has one; empty if none has.
+
+        The sources: the servers that have loaded the account, the account's files on the nodes, and a lookup request
+        through the system account.
+        """
         jwts = [state.jwt.encode() for state in self._live.in_effect(account_key).values()]
         if not jwts:
             # an account that was not found still has its name in place of a key, and so has no file
@@ -394,35 +420,41 @@ class Inquiry:
         return jwts
 
     async def _follow_subject(self, account: str, subject: str) -> bool:
-        """Follow a subject through mappings and service imports, and record each hop with its subscribers.
+        """Follow a subject through mappings and service imports, and return whether it is safe to trace.
 
-        A hop is an account and the subject that the message has there. If the last has no subscriber, also read the
-        subscriptions that the client may have meant.
+        Each hop, which is an account and the subject that the message has there, is recorded in ``live.hops`` with its
+        subscribers. If the last hop has none, the subscriptions that the client may have meant are read too.
 
-        Return whether a trace is safe: all hops are known, and none has a wildcard or leads to an API of the servers.
+        A trace is safe if all hops are known, and none has a wildcard or leads to an API of the servers.
         """
         live = self._live
         await self._read_account(account)
         path = [(account, mapped) for mapped in mapped_subjects(live.account_states(account), subject)]
         are_accounts_known = True
-        # the path grows while the loop runs
+        # the loop appends the target of each import to the path, and so visits it later
         for hop_account, hop_subject in islice(path, _MAX_HOPS):
             await self._read_account(hop_account)
             states = live.account_states(hop_account)
             if not states:
                 are_accounts_known = False
-            live.hops.append(await self._read_hop(hop_account, hop_subject))
+            hop = await self._read_hop(hop_account, hop_subject)
+            live.hops.append(hop)
             for target in import_targets(states, hop_subject):
                 if target not in path:
                     path.append(target)
-        if not subscriptions_in(live.hops[-1].subscriptions):
+
+        last_hop = live.hops[-1]
+        if not subscriptions_in(last_hop.subscriptions):
             last_account, _ = path[-1]
             await self._read_other_subscriptions(last_account, subject)
             if last_account != account:
-                options = {"acc": last_account, "limit": _MAX_CLIENTS, "auth": True}
-                live.exporter_clients = await self.ask_each_server("CONNZ", **options)
+                live.exporter_clients = await self.ask_each_server(
+                    "CONNZ", acc=last_account, limit=_MAX_CLIENTS, auth=True
+                )
+
         are_subjects_plain = _is_plain(subject) and all(_is_plain(hop_subject) for _, hop_subject in path)
-        return are_accounts_known and are_subjects_plain and len(path) <= _MAX_HOPS
+        is_path_complete = are_accounts_known and len(path) <= _MAX_HOPS
+        return is_path_complete and are_subjects_plain
 
     async def _read_hop(self, account: str, subject: str) -> Hop:
         """Read the subscriptions to a subject and their clients. Without an account, the clients are not filtered."""
@@ -443,7 +475,12 @@ class Inquiry:
             await self._read_account(key)
 
     async def _consumers_from_jsz(self, account: str, stream: str) -> Evidence[list[ConsumerState]]:
-        """Ask each server for the consumers of a stream. Prefer each leader's report, which alone has true counts."""
+        """Ask each server for the consumers of a stream, and return one report for each consumer.
+
+        The report of a consumer's leader is preferred, because only that has true counts. If a server fails to
+        respond, the result is marked as incomplete. The responses include the stream's configuration, which is
+        recorded in ``live``.
+        """
         responses = await self.ask_each_server(
             "JSZ", account=account, accounts=True, streams=True, consumer=True, config=True
         )
@@ -519,7 +556,10 @@ async def _read_usage(client: Client) -> Evidence[AccountUsage]:
 
 
 async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:
-    """Trace a message without delivering it, and return its steps on all servers."""
+    """Trace a message on a subject without delivering it, and return its steps on all servers.
+
+    Return the reason instead if the request fails, or if a server has ended the trace early.
+    """
     reports: list[Response] = []
     events: list[Event] = []
 

@@ -42,55 +42,85 @@ class _Response(Struct, frozen=True):
 
 
 async def send_reads(client: Client, complaint: Complaint, cluster: Cluster, live: LiveEvidence) -> None:
-    """Send the reads in their order, until one has no result. Record them in ``live``."""
+    """Send the reads with which a client library begins the complaint's request, and record them in ``live.reads``.
+
+    Stop at the first read that fails or finds nothing. If one returns the stream's configuration, record that too.
+    """
     for subject, body in _safe_reads(complaint, cluster, live):
+        payload = msgspec.json.encode(body) if body else b""
         try:
-            reply = await client.request(subject, msgspec.json.encode(body) if body else b"")
+            reply = await client.request(subject, payload)
         except StepError as error:
             live.reads.append(Read(subject, error.failure))
             return
-        read = _read_of(subject, reply)
+        read = _describe_reply(subject, reply)
         live.reads.append(read)
         if not read.has_succeeded:
             return
         if subject == f"$JS.API.STREAM.INFO.{complaint.stream}":
-            live.stream_config = (parsed(reply.data, _Response) or _Response()).config
+            stream_info = parsed(reply.data, _Response) or _Response()
+            live.stream_config = stream_info.config
 
 
 def _safe_reads(
     complaint: Complaint, cluster: Cluster, live: LiveEvidence
 ) -> Iterator[tuple[str, dict[str, str] | None]]:
-    """Yield the reads that are known to change nothing: no mapping or import leads them to another kind of subject."""
-    if complaint.subject and live.hops and is_read_api(live.hops[-1].subject):
-        *earlier_hops, _ = live.hops
-        # before an import, the subject can have any prefix; a subscriber or a stream there would get the request
-        if all(is_read_api(hop.subject) or hop.account == complaint.account for hop in earlier_hops):
-            is_unambiguous = len({hop.account for hop in live.hops}) == len(live.hops)
-            if is_unambiguous and not Complaint(account=complaint.account, subject=complaint.subject).streams(cluster):
-                yield complaint.subject, None
+    """Yield the subject and the JSON body of each read that the doctor can send without changing anything.
+
+    If the complaint's own subject arrives at a read of the JetStream API, only that subject is a candidate. Otherwise
+    the reads of a client library are yielded, up to the first that the account maps to another subject.
+    """
+    arrives_at_read_api = complaint.subject and live.hops and is_read_api(live.hops[-1].subject)
+    if arrives_at_read_api:
+        if _reaches_only_read_api(complaint, cluster, live):
+            yield complaint.subject, None
         return
+
     stream = cluster.stream(complaint.account, complaint.stream)
     if stream is not None and retention.led_state(stream) is None:
-        return  # it would only time out
-    mapped: set[str] = set()
+        return  # without a leader, a read would only time out
+    mapped_patterns: set[str] = set()
     for state in live.account_states(complaint.account):
-        mapped.update(state.mappings)
+        mapped_patterns.update(state.mappings)
     for subject, body in library_reads(complaint, stream):
-        if any(covers(source, subject) for source in mapped):
-            return
+        if any(covers(pattern, subject) for pattern in mapped_patterns):
+            return  # a mapping could turn the read into any other request
         yield subject, body
 
 
-def _read_of(subject: str, reply: Message) -> Read:
-    """Describe the response to a read, without its payload."""
+def _reaches_only_read_api(complaint: Complaint, cluster: Cluster, live: LiveEvidence) -> bool:
+    """Tell whether a request on the complaint's subject, whose path ends at a read, goes nowhere else.
+
+    In the client's own account, the subject can have any prefix before an import, but no stream may store it. In each
+    further account, it must be a read. No account may be reached under two subjects.
+    """
+    *earlier_hops, _ = live.hops
+    if not all(is_read_api(hop.subject) or hop.account == complaint.account for hop in earlier_hops):
+        return False
+    has_one_subject_per_account = len({hop.account for hop in live.hops}) == len(live.hops)
+    if not has_one_subject_per_account:
+        return False
+    storing_streams = Complaint(account=complaint.account, subject=complaint.subject).streams(cluster)
+    return not storing_streams
+
+
+def _describe_reply(subject: str, reply: Message) -> Read:
+    """Return the record of a read on ``subject``, with a short description of the reply that omits its payload.
+
+    An error counts as a refusal, unless it only says that the stream, the consumer or the message was not found.
+    """
     if reply.status == NO_RESPONDERS:
         return Read(subject, "no responders (503)", is_refused=True)
     if reply.status:
-        status = reply.headers.partition(b"\r\n")[0].removeprefix(b"NATS/1.0 ").decode(errors="replace")[:100]
+        # a direct get reports its error in the status line, such as "NATS/1.0 404 Message Not Found"
+        status_line, _, _ = reply.headers.partition(b"\r\n")
+        status = status_line.removeprefix(b"NATS/1.0 ").decode(errors="replace")[:100]
         is_not_found = reply.status == _NOT_FOUND_STATUS
         return Read(subject, status, is_refused=not is_not_found, is_not_found=is_not_found)
     if ".DIRECT.GET." in subject:
         return Read(subject, f"a message of {plural(len(reply.data), 'byte')}")
+
+    # all other reads get JSON, whose fields show what was returned
     response = parsed(reply.data, _Response) or _Response()
     if error := response.error:
         is_not_found = error.err_code in _NOT_FOUND_CODES
@@ -116,17 +146,16 @@ def read_link(context: RequestContext) -> Iterator[Note]:
             yield failed(title, fix, "The doctor sent it as a client library does.")
         else:
             yield Note(f"{request} returns {read.response}")
-    yield from _other_api(context)
+    yield from _suspect_other_api_prefix(context)
 
 
-def _other_api(context: RequestContext) -> Iterator[Note]:
+def _suspect_other_api_prefix(context: RequestContext) -> Iterator[Note]:
     """Yield a possible cause if the client had no responders, although its stream responds and nothing restarted."""
-    state = retention.led_state(context.stream)
     reads = context.live.reads
-    has_no_responders = context.error.is_transient and context.error.example.startswith("no responders")
-    if state is None or not has_no_responders or not reads or not all(read.has_succeeded for read in reads):
-        return
-    if not recent_changes(context):
+    has_leader = retention.led_state(context.stream) is not None
+    client_had_no_responders = context.error.is_transient and context.error.example.startswith("no responders")
+    have_reads_succeeded = bool(reads) and all(read.has_succeeded for read in reads)
+    if has_leader and client_had_no_responders and have_reads_succeeded and not recent_changes(context):
         title = "The client got no responders, but the same read of the doctor gets a response"
         detail = "A client with a JetStream domain or an API prefix sends its requests to other subjects."
         yield possible(title, DOMAIN_FIX, detail)

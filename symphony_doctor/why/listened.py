@@ -27,33 +27,53 @@ class Declaration(Struct, frozen=True):
 
 
 def declaration_in(context: RequestContext) -> Declaration | None:
-    """Return the declaration that the servers refused during `--listen`; else the last one, without its response."""
+    """Return the client's request to create or update a stream or a consumer that `--listen` has seen, or ``None``.
+
+    The first refused request is preferred. Otherwise the last declaration counts, whose response is unknown. Unless the
+    complaint is about a consumer, the declaration of a stream is preferred to that of a consumer.
+    """
     live = context.live
     if live.listened is None or live.advisories is None:
         return None
     refusals = [advisory for advisory in items_of(live.advisories) if advisory.error]
-    seen = reversed(live.listened.declarations)
-    if "consumer" not in context.complaint.error.lower() and not context.complaint.consumer:
-        seen = iter(sorted(seen, key=lambda request: ".CONSUMER." in request.subject))
-    declarations = filter(None, map(_declaration, (*refusals[:1], *seen)))
-    return next(declarations, None)
+    newest_first = list(reversed(live.listened.declarations))
+    is_about_consumer = "consumer" in context.complaint.error.lower() or context.complaint.consumer
+    if not is_about_consumer:
+        newest_first.sort(key=lambda request: ".CONSUMER." in request.subject)
+    for request in (*refusals[:1], *newest_first):
+        if declaration := _parse_declaration(request):
+            return declaration
+    return None
 
 
-def _declaration(request: Event) -> Declaration | None:
+def _parse_declaration(request: Event) -> Declaration | None:
+    """Return the configuration of a stream or a consumer that a request to the JetStream API declares.
+
+    Return ``None`` if the request has none, if its JSON is nested too deeply, or if a server has sent it.
+    """
     # in a cluster, headers precede the body
     _, _, text = request.request.rpartition("\r\n\r\n")
-    depths = accumulate(1 if bracket in "{[" else -1 for bracket in re.findall(r"[][{}]", text))
-    if max(depths, default=0) > _MAX_DEPTH:
+    if _nesting_depth(text) > _MAX_DEPTH:
         return None
     body = parsed(text, dict[str, Any]) or {}
+    is_refused = bool(request.error)
     if re.match(r"\$JS\.API\.STREAM\.(CREATE|UPDATE)\.", request.subject):
-        return Declaration(body, is_of_stream=True, is_refused=bool(request.error))
-    config = body.get("config")
-    if not isinstance(config, dict):
+        return Declaration(body, is_of_stream=True, is_refused=is_refused)
+
+    consumer_config = body.get("config")
+    if not isinstance(consumer_config, dict):
         return None
-    # a server requests such a consumer for a mirror or a source
-    is_of_server = config.get("direct") and re.search(r"\.[MS]\.[^.]+$", str(config.get("deliver_subject")))
-    return None if is_of_server else Declaration(config, is_of_stream=False, is_refused=bool(request.error))
+    # for a mirror or a source, a server requests a direct consumer that delivers to PREFIX.M.ID or PREFIX.S.ID
+    deliver_subject = str(consumer_config.get("deliver_subject"))
+    if consumer_config.get("direct") and re.search(r"\.[MS]\.[^.]+$", deliver_subject):
+        return None
+    return Declaration(consumer_config, is_of_stream=False, is_refused=is_refused)
+
+
+def _nesting_depth(text: str) -> int:
+    """Return the deepest level of brackets and braces in a text."""
+    steps = (1 if bracket in "{[" else -1 for bracket in re.findall(r"[][{}]", text))
+    return max(accumulate(steps), default=0)
 
 
 def stored_while_listening(context: RequestContext) -> int | None:

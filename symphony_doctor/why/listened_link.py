@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from symphony_doctor.formats.nats.known_errors import KnownError, known_error
 from symphony_doctor.model.cluster import Cluster
@@ -20,28 +20,36 @@ _NOT_REPORTED = "a refused publish or an unanswered request causes no advisory"
 
 
 def advisories_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the observations of `--listen`: JetStream advisories, pulls, and counters. Yield nothing without it."""
+    """Yield what `--listen` has seen: JetStream advisories, writes, a summary of the traffic, and the causes in these.
+
+    Also yield what it could not see. Yield nothing without `--listen`.
+    """
     evidence = context.live.advisories
     listened = context.live.listened
     if evidence is None or listened is None:
         return
-    events = items_of(evidence)
-    for line, count in Counter(map(_line_of, events)).items():
-        yield Note(f"{count} of {line}")
+
+    advisories = items_of(evidence)
+    counts_by_description = Counter(map(_describe_advisory, advisories))
+    for description, count in counts_by_description.items():
+        yield Note(f"{count} of {description}")
     yield from _write_notes(listened)
     yield from gaps([("", evidence)])
     yield from _unseen_pulls(context, listened)
-    if summary := "; ".join(_summary(context, evidence, listened)):
+    if summary := "; ".join(_summary_phrases(context, evidence, listened)):
         yield Note(f"in {listened.seconds:g} s: {summary}")
-    yield from _causes(context, evidence, listened)
+    yield from _refusal_causes(context, advisories, listened)
+    yield from _loss_causes(context, advisories, listened)
+
     are_all_seen = isinstance(evidence, Seen) and not evidence.lacking
-    # some failures cause no advisory, so even a complete list without errors does not rule out this link
     has_seen_responses = any(write.response for write in listened.writes)
-    if are_all_seen and not has_seen_responses and not any(event.error for event in events):
+    has_seen_errors = any(advisory.error for advisory in advisories)
+    # some failures cause no advisory, so even a complete list without errors does not rule out this link
+    if are_all_seen and not has_seen_responses and not has_seen_errors:
         yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
 
 
-def _line_of(event: Event) -> str:
+def _describe_advisory(event: Event) -> str:
     """Describe an advisory in one line: a refused request, or an event of a stream or a consumer."""
     if event.error:
         return f"{event.client.label}: {event.subject.removeprefix('$JS.API.')}: {event.error}"
@@ -61,32 +69,42 @@ def _write_notes(listened: Listened) -> Iterator[Note]:
     yield Note(f"{plural(len(listened.writes), 'write')}{headers}: {outcome or unseen_responses}")
 
 
-def _causes(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[Note]:
-    """Yield as causes the first refusal of a request and of a write, deletions, and messages that were given up.
+def _refusal_causes(context: RequestContext, advisories: Sequence[Event], listened: Listened) -> Iterator[Note]:
+    """Yield as causes the first API request and the first write that the servers refused during `--listen`.
 
-    ``evidence`` has the advisories. A refusal is certain if it is the user's error, unless working clients get it too.
+    A refusal is a certain cause if it has the user's error. For an API request, that error must not be a routine one,
+    which working clients get too.
     """
-    events = items_of(evidence)
-    refusals = [event for event in events if event.error]
-    if refusals:
-        refusal = refusals[0]
-        error = known_error(refusal.error) or KnownError()
+    refused_requests = [advisory for advisory in advisories if advisory.error]
+    if refused_requests:
+        request = refused_requests[0]
+        error = known_error(request.error) or KnownError()
         is_sure = not error.is_routine and error == context.error
-        title = f"The servers refuse {refusal.subject} of {refusal.client.label}: {refusal.error}"
+        title = f"The servers refuse {request.subject} of {request.client.label}: {request.error}"
         yield failed(title, error.advice or "Correct this request in the client", is_sure=is_sure)
-    write_refusals = [write for write in listened.writes if write.response not in {"", STORED, DUPLICATE}]
-    if write_refusals:
-        write = write_refusals[0]
+
+    refused_writes = [write for write in listened.writes if write.response not in {"", STORED, DUPLICATE}]
+    if refused_writes:
+        write = refused_writes[0]
         error = known_error(write.response) or KnownError()
         title = f"The stream refuses a write to {write.subject}: {write.response}"
         yield failed(title, error.advice or "Correct this request in the client", is_sure=error == context.error)
-    named = (context.complaint.stream, context.complaint.consumer)
-    deletions = [event for event in events if event.action == "delete" and (event.stream, event.consumer) == named]
-    if deletions:
-        what = f"Consumer {named[1]}" if named[1] else f"Stream {named[0]}"
-        title = f"{what} was deleted {plural(len(deletions), 'time')} in {listened.seconds:g} s"
+
+
+def _loss_causes(context: RequestContext, advisories: Sequence[Event], listened: Listened) -> Iterator[Note]:
+    """Yield as possible causes a deletion of the complaint's stream or consumer, and messages that were given up."""
+    stream = context.complaint.stream
+    consumer = context.complaint.consumer
+    deletion_count = 0
+    for advisory in advisories:
+        if advisory.action == "delete" and advisory.stream == stream and advisory.consumer == consumer:
+            deletion_count += 1
+    if deletion_count:
+        label = f"Consumer {consumer}" if consumer else f"Stream {stream}"
+        title = f"{label} was deleted {plural(deletion_count, 'time')} in {listened.seconds:g} s"
         yield possible(title, "Find the client that deletes it. Two clients that each create it again need two names")
-    losses = [event for event in events if event.type.endswith(("max_deliver", "terminated"))]
+
+    losses = [advisory for advisory in advisories if advisory.type.endswith(("max_deliver", "terminated"))]
     if losses:
         loss = losses[0]
         fix = "Check whether its client acknowledges them in time. The server does not deliver them again"
@@ -100,7 +118,7 @@ def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]
         yield Note(f"pulls for {context.complaint.stream}: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
 
 
-def _summary(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
+def _summary_phrases(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
     """Yield phrases on the pulls, the stored messages and the API errors during `--listen`.
 
     ``evidence`` has the advisories. If they are incomplete, the error counters of the servers stand in, unless the
@@ -119,8 +137,8 @@ def _summary(context: RequestContext, evidence: Evidence[list[Event]], listened:
             scope = f" about {complaint.stream}" if complaint.stream else ""
             yield f"no API error was reported{scope}"
     elif not listened.has_own_errors:
-        before = _api_errors(listened.before, complaint.account)
-        after = _api_errors(context.cluster, complaint.account)
+        before = _api_error_count(listened.before, complaint.account)
+        after = _api_error_count(context.cluster, complaint.account)
         if before is not None and after is not None and after > before:
             yield f"the servers counted {plural(after - before, 'API error')} of the account"
 
@@ -139,7 +157,7 @@ def _pulls_by_consumer(context: RequestContext, listened: Listened) -> Counter[s
     return counts
 
 
-def _api_errors(cluster: Cluster, account: str) -> int | None:
+def _api_error_count(cluster: Cluster, account: str) -> int | None:
     """Return the number of refused API requests of an account; ``None`` unless all servers have reported.
 
     Each server reports the sum of all servers with some delay, so the highest number is the newest.

@@ -23,7 +23,7 @@ from symphony_doctor.sources.nats.own_users import USER_INFO
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.inquiry import NO_USER, Inquiry
 from symphony_doctor.why.operations import Operation, possible_operations
-from symphony_doctor.why.pull_counts import Counters, counted_pulls, read_counters, unreceived
+from symphony_doctor.why.pull_counts import Counters, count_unreceived, counted_pulls, read_counters
 from symphony_doctor.why.pull_watch import PULLS, StreamWatch, requests_about
 from symphony_doctor.why.responses import Event, Listened, LiveEvidence, Response, answered, parsed
 from symphony_doctor.why.settings.table import kinds_that_cause
@@ -62,16 +62,18 @@ class _Advisories:
 
     async def subscribe(self, client: Client) -> None:
         """Subscribe to the advisories if the user may. Set ``lacking`` if its permissions can hide some of them."""
-        allowed = client.permissions.subscribe
-        if not allowed.permits(_ADVISORIES):
+        rules = client.permissions.subscribe
+        if not rules.permits(_ADVISORIES):
             self.lacking = _DENIED
             return
-        # a server accepts the subscription, and leaves out the denied subjects without an error
-        denied_subjects = [rule.partition(" ")[0] for rule in allowed.deny or ()]  # a queue group can follow
+
+        # a rule is a subject, which a space and a queue group can follow
+        denied_subjects = [rule.partition(" ")[0] for rule in rules.deny or ()]
         if any(overlap(subject, _ADVISORIES) for subject in denied_subjects):
+            # a server accepts the subscription, and leaves out the denied subjects without an error
             self.lacking = _DENIED
-        # only a USER_INFO request shows the permissions that the server really applies
         elif not client.can_publish(USER_INFO):
+            # only a USER_INFO request shows the permissions that the server really applies
             self.lacking = Missing.of(
                 Reason.NOT_READ, "the permissions in effect", "are unknown, and can hide advisories"
             )
@@ -105,11 +107,11 @@ class _Advisories:
 async def listen_to(
     inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float, announce: Callable[[str], None]
 ) -> None:
-    """Record the advisories and the pulls of an account for some seconds. Without a login, only read counters.
+    """Watch an account for some seconds while its user tries again, and record the results in ``inquiry.live``.
 
-    ``given`` is the user of ``--as``, and ``announce`` prints the invitation to try again. The results go to
-    ``inquiry.live``. The servers' message counters are read twice before and twice after the wait. That gives an inner
-    period within an outer one, although the servers are not read at the same moment.
+    With a login to the account, its advisories, pulls and writes are seen. Without one, only the system account's view
+    remains: the declarations of streams and consumers, and the servers' message counters. ``given`` is the user of
+    ``--as``, and ``announce`` prints the invitation to try again.
     """
     listened = Listened(seconds, before=inquiry.cluster)
     inquiry.live.listened = listened
@@ -117,6 +119,7 @@ async def listen_to(
     await _watch_declarations(inquiry, complaint, listened)
     client = await _log_in(inquiry, complaint, given, seconds)
     start_counters = await _read_counters_twice(inquiry, complaint.account)
+
     if isinstance(client, Missing):
         inquiry.live.advisories = client
         are_consumers_unchanged = False
@@ -128,17 +131,33 @@ async def listen_to(
         advisories = await _listen_as(client, complaint, listened, announce)
         inquiry.live.advisories = Seen(advisories.events, "advisories", advisories.lacking)
         are_consumers_unchanged = not (advisories.lacking or advisories.has_changes)
-    end_counters = None
+
     if start_counters:
-        end_counters = await _read_counters_twice(inquiry, complaint.account)
-    if start_counters and end_counters:
-        outer_start, inner_start = start_counters
-        inner_end, outer_end = end_counters
-        listened.counted_pulls = counted_pulls(outer_start, outer_end, complaint.stream)
-        listened.unreceived = unreceived(
-            (outer_start, outer_end), (inner_start, inner_end), is_steady=are_consumers_unchanged
-        )
+        await _count_pulls(inquiry, complaint, listened, start_counters, is_steady=are_consumers_unchanged)
     await _find_receivers(inquiry, complaint.account, listened)
+
+
+async def _count_pulls(
+    inquiry: Inquiry,
+    complaint: Complaint,
+    listened: Listened,
+    start_counters: tuple[Counters, Counters],
+    *,
+    is_steady: bool,
+) -> None:
+    """Record in ``listened`` how many pulls each consumer has received, and how many have reached none.
+
+    The servers' message counters were read twice before the wait (``start_counters``), and are read twice here. That
+    gives an inner period within an outer one, although the servers are not read at the same moment. ``is_steady``
+    means that no consumer was created or deleted meanwhile. Nothing is recorded if a reading is incomplete.
+    """
+    end_counters = await _read_counters_twice(inquiry, complaint.account)
+    if end_counters is None:
+        return
+    outer_start, inner_start = start_counters
+    inner_end, outer_end = end_counters
+    listened.counted_pulls = counted_pulls(outer_start, outer_end, complaint.stream)
+    listened.unreceived = count_unreceived((outer_start, outer_end), (inner_start, inner_end), is_steady=is_steady)
 
 
 def _declaration_subjects(stream: str) -> tuple[str, ...]:
@@ -152,21 +171,25 @@ def _declaration_subjects(stream: str) -> tuple[str, ...]:
 
 
 async def _watch_declarations(inquiry: Inquiry, complaint: Complaint, listened: Listened) -> None:
-    """Subscribe to the declarations of a stream in the system account, through which all API requests pass.
+    """Record in ``listened``, from now on, the account's requests that create or update the stream or its consumers.
 
-    The servers subscribe to these too, so a further subscriber changes nothing for clients.
+    They are watched in the system account, through which all API requests pass. The servers subscribe to these subjects
+    too, so a further subscriber changes nothing for clients.
     """
 
-    def keep(message: Message) -> None:
-        sender = parsed(headers_in(message.headers).get("Nats-Request-Info", ""), _Sender) or _Sender()
+    def keep_if_of_account(message: Message) -> None:
+        request_info = headers_in(message.headers).get("Nats-Request-Info", "")
+        sender = parsed(request_info, _Sender) or _Sender()
         if sender.acc == complaint.account:
             listened.declarations.append(Event(subject=message.subject, request=message.data.decode(errors="replace")))
 
     client = inquiry.system_client
+    if client is None:
+        return
     for subject in _declaration_subjects(complaint.stream):
-        if client is not None and client.permissions.subscribe.permits(subject):
+        if client.permissions.subscribe.permits(subject):
             with suppress(StepError):
-                await client.listen(subject, keep, _MAX_DECLARATIONS)
+                await client.listen(subject, keep_if_of_account, _MAX_DECLARATIONS)
 
 
 async def _read_counters_twice(inquiry: Inquiry, account: str) -> tuple[Counters, Counters] | None:
@@ -190,49 +213,57 @@ def _invitation(seconds: float) -> str:
 async def _listen_as(
     client: Client, complaint: Complaint, listened: Listened, announce: Callable[[str], None]
 ) -> _Advisories:
-    """Collect advisories, and watch pulls and writes. The full time passes even if the connection fails.
+    """Listen through a client of the account for ``listened.seconds``, and return the advisories that arrived.
 
-    The pulls and writes are recorded in ``listened``. ``announce`` prints the invitation to try again, once all is
-    subscribed. The client is closed at the end.
+    Meanwhile the pulls and the writes of the complaint's stream are watched, and recorded in ``listened``. ``announce``
+    prints the invitation to try again, once all subscriptions exist. The client is closed at the end.
     """
     advisories = _Advisories()
-    watch = StreamWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
-    writes = _write_watch(client, complaint, listened)
-    advisories.watches = [watcher for watcher in (watch, writes) if watcher is not None]
-    writing: asyncio.Task[None] | None = None
+    pull_watch = StreamWatch(client, complaint.stream, complaint.consumer, listened) if complaint.stream else None
+    write_watch = _write_watch(client, complaint, listened)
+    advisories.watches = [watch for watch in (pull_watch, write_watch) if watch is not None]
+    write_task: asyncio.Task[None] | None = None
     try:
         with suppress(StepError):
             await advisories.subscribe(client)
-        if watch is not None:
-            await watch.start()
-        if writes is not None:
+        if pull_watch is not None:
+            await pull_watch.start()
+        if write_watch is not None:
             started = asyncio.Event()
-            writing = asyncio.create_task(writes.run(started))
+            write_task = asyncio.create_task(write_watch.run(started))
             await started.wait()
+
         announce(_invitation(listened.seconds))
-        end = time.monotonic() + listened.seconds
-        try:
-            await client.stay(listened.seconds)
-            if client.can_publish(USER_INFO):
-                # a server that hangs keeps the connection open, so only a response proves that it still works
-                await client.request(USER_INFO)
-        except StepError as error:
-            advisories.lacking = error.failure
-            # after an error such as a denied subscription, the server would keep the other subscriptions
-            await client.close()
-            await asyncio.sleep(end - time.monotonic())
-        if watch is not None:
-            await watch.stop()
-        if writes is not None and writing is not None:
-            writes.stop()
-            await writing
+        await _stay_connected(client, listened.seconds, advisories)
+
+        if pull_watch is not None:
+            await pull_watch.stop()
+        if write_watch is not None and write_task is not None:
+            write_watch.stop()
+            await write_task
     finally:
-        if writing is not None:
-            writing.cancel()
-        if watch is not None:
-            watch.cancel()
+        # after an interrupt or an error, the watches still run
+        if write_task is not None:
+            write_task.cancel()
+        if pull_watch is not None:
+            pull_watch.cancel()
         await client.close()
     return advisories
+
+
+async def _stay_connected(client: Client, seconds: float, advisories: _Advisories) -> None:
+    """Let a client receive for some seconds. If it fails, set ``advisories.lacking``, and still wait the full time."""
+    end = time.monotonic() + seconds
+    try:
+        await client.stay(seconds)
+        if client.can_publish(USER_INFO):
+            # a server that hangs keeps the connection open, so only a response proves that it still works
+            await client.request(USER_INFO)
+    except StepError as error:
+        advisories.lacking = error.failure
+        # after an error such as a denied subscription, the server would keep the other subscriptions
+        await client.close()
+        await asyncio.sleep(end - time.monotonic())
 
 
 def _write_watch(client: Client, complaint: Complaint, listened: Listened) -> WriteWatch | None:
@@ -313,37 +344,46 @@ async def _find_receivers(inquiry: Inquiry, account: str, listened: Listened) ->
 
 
 def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
-    """Return the complaint with the error and the names of the most relevant refusal during `--listen`, if one fits.
+    """Return the complaint with the error and the names of the most relevant refusal during `--listen`.
 
-    This also changes ``live``: it drops the advisories about other streams, and sorts the rest by relevance.
+    The complaint is returned unchanged if no refusal fits it. This also changes ``live``: it drops the advisories about
+    other streams, and sorts the rest by relevance.
     """
     if not isinstance(live.advisories, Seen):
         return complaint
     user_error = known_error(complaint.error)
-    events = live.advisories.value
-    error_texts = {event.error for event in events}
-    known_error_by_text = {text: known_error(text) or KnownError() for text in error_texts}
-
-    def relevance(event: Event) -> tuple[bool, bool, bool]:
-        """Return a sort key that puts refusals first: those with the user's error at the top, routine ones last."""
-        error = known_error_by_text[event.error]
-        return not event.error, error != user_error, error.is_routine
-
+    advisories = live.advisories.value
     if complaint.stream:
-        events[:] = [event for event in events if _stream_of(event) in {"", complaint.stream}]
-    events.sort(key=relevance)
-    if not events or not events[0].error:
-        return complaint
-    refusal = events[0]
-    is_other_error = known_error_by_text[refusal.error] != user_error
+        advisories[:] = [advisory for advisory in advisories if _stream_of(advisory) in {"", complaint.stream}]
+    _sort_by_relevance(advisories, user_error)
+    if not advisories or not advisories[0].error:
+        return complaint  # refusals are sorted first, so there is none
+
+    refusal = advisories[0]
+    refusal_error = known_error(refusal.error) or KnownError()
     is_publish = complaint.subject and not complaint.subject.startswith("$")
     # another error does not fit if working clients get it too, or if the user publishes, which causes no advisory
-    if is_other_error and (known_error_by_text[refusal.error].is_routine or is_publish):
+    if refusal_error != user_error and (refusal_error.is_routine or is_publish):
         return complaint
-    # the user's error stays if it already blames a setting
-    if user_error is None or user_error.is_transient or not kinds_that_cause(complaint.error):
+
+    user_error_blames_setting = (
+        user_error is not None and not user_error.is_transient and kinds_that_cause(complaint.error)
+    )
+    if not user_error_blames_setting:
         complaint = replace(complaint, error=refusal.error)
     return complaint.with_names_in(refusal.subject)
+
+
+def _sort_by_relevance(advisories: list[Event], user_error: KnownError | None) -> None:
+    """Sort advisories in place, with the refusals first: those with the user's error at the top, routine ones last."""
+    error_texts = {advisory.error for advisory in advisories}
+    known_error_by_text = {text: known_error(text) or KnownError() for text in error_texts}
+
+    def sort_key(advisory: Event) -> tuple[bool, bool, bool]:
+        error = known_error_by_text[advisory.error]
+        return not advisory.error, error != user_error, error.is_routine
+
+    advisories.sort(key=sort_key)
 
 
 def _stream_of(advisory: Event) -> str:

@@ -20,6 +20,8 @@ from symphony_doctor.why.complaint import Complaint
 _WITHOUT_NUMBERS = str.maketrans("", "", '0123456789\\"')
 
 
+_MAX_LINE_CHARACTERS = 300
+
 _MIN_WORDS = 3
 """The words that the last part of an error needs, so that it does not match unrelated lines."""
 
@@ -66,29 +68,32 @@ def search(
     bundles: Iterable[Path],
     mask: Callable[[str], str],
 ) -> dict[str, list[str]]:
-    """Return the lines with a complaint's error, for each node whose log can be read.
+    """Return by node name the log lines that contain a complaint's error. A node whose log is unreadable is omitted.
 
-    Only the last line keeps its text, masked and without client data. The others are empty, and only counted.
-
-    ``log_files`` has the file access through which the diagnosis read each log, ``bundles`` are saved diagnoses with
-    the ends of logs, and ``mask`` hides secrets.
+    Only the last line of a node keeps its text, masked and without client data. The others are only counted, and so
+    are empty. ``log_files`` has the file access through which the diagnosis read each log, ``bundles`` are saved
+    diagnoses with the ends of logs, and ``mask`` hides secrets.
     """
     tails = _tails_in_bundles(bundles) + _tails_on_nodes(cluster, log_files, is_from_bundle=bool(bundles))
     lines_by_node = {}
     for node, texts in by_key(tails).items():
         matches = []
         for text in texts:
-            matches += [
-                line for line in text.split("\n") if contains(line, complaint.error) and _counts(line, complaint)
-            ]
+            matches += _lines_with_error(text, complaint)
         lines = [""] * len(matches)
         if matches:
-            lines[-1] = CLIENT_DATA.sub("…", mask(matches[-1]), 1)[:300]
+            masked_line = mask(matches[-1])
+            lines[-1] = CLIENT_DATA.sub("…", masked_line, count=1)[:_MAX_LINE_CHARACTERS]
         lines_by_node[node] = lines
     return lines_by_node
 
 
-def _counts(line: str, complaint: Complaint) -> bool:
+def _lines_with_error(log_text: str, complaint: Complaint) -> list[str]:
+    """Return the lines of a log that contain a complaint's error, and can be about its request."""
+    return [line for line in log_text.split("\n") if contains(line, complaint.error) and _can_concern(line, complaint)]
+
+
+def _can_concern(line: str, complaint: Complaint) -> bool:
     """Tell whether a line can be about a complaint: not if it is about the doctor, or a client of another account.
 
     A protocol trace does not count either, because it can contain a payload.

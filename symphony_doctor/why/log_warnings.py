@@ -21,44 +21,65 @@ from symphony_doctor.why.context import RECENT_SECONDS, Note, RequestContext
 _LEVEL: Final = lazy_pattern("|".join(LEVEL_FRAGMENTS))
 _MAX_KEPT_LINES: Final = 300
 _MAX_SHOWN_LINES: Final = 5
-_LONGEST_LINE: Final = 600
+_MAX_LINE_CHARACTERS: Final = 600
 
 
 def read_warnings(
     cluster: Cluster, log_files: Mapping[Log, LogFiles], mask: Callable[[str], str]
 ) -> dict[str, list[str]]:
-    """Return the last warnings and errors of each node, each with the connection that it names, and masked.
+    """Return by node name the recent warnings and errors in its logs, with their secrets hidden by ``mask``.
 
-    ``log_files`` has the file access through which the diagnosis read each log. Lines about the doctor are omitted.
+    Each begins with the connection that it names, if any. Lines about the doctor's own connections are omitted.
+    ``log_files`` has the file access through which the diagnosis read each log.
     """
     warnings: dict[str, list[str]] = {}
     since = cluster.observed_at - RECENT_SECONDS
     for node in cluster.nodes:
         for log in items_of(node.log):
-            text = tail_of(Path(log.path), since, log_files.get(log, LOCAL), limit=TAIL) or ""
-            lines = list(filter(_LEVEL.search, text.split("\n")))
-            complaints = filter(None, (read_complaint(unwrap(line)) for line in lines[-_MAX_KEPT_LINES:]))
-            for connection, message in complaints:
+            files = log_files.get(log, LOCAL)
+            text = tail_of(Path(log.path), since, files, limit=TAIL) or ""
+            for connection, message in _last_warnings_in(text):
                 if OWN_NAME not in connection:
-                    warnings.setdefault(node.name, []).append(mask(connection + message)[:_LONGEST_LINE])
+                    warning = mask(connection + message)[:_MAX_LINE_CHARACTERS]
+                    warnings.setdefault(node.name, []).append(warning)
     return warnings
 
 
+def _last_warnings_in(log_text: str) -> Iterator[tuple[str, str]]:
+    """Yield the connection and the message of each of the last warnings and errors in a log."""
+    warning_lines = list(filter(_LEVEL.search, log_text.split("\n")))
+    for line in warning_lines[-_MAX_KEPT_LINES:]:
+        if connection_and_message := read_complaint(unwrap(line)):
+            yield connection_and_message
+
+
 def warning_notes(context: RequestContext) -> Iterator[Note]:
-    """Yield the last line of each kind that is about the request, the newest first and routine ones last."""
+    """Yield a few recent warnings of the servers that are about the request, as quotations.
+
+    Of the warnings that have the same pattern, only one is yielded: the newest of the first node that has one. Routine
+    warnings come last.
+    """
     if not context.live.warnings:
         return
     client_names = context.client_names()
-    latest: dict[str, tuple[bool, Note]] = {}
+    quoted_patterns = set()
+    unusual_notes = []
+    routine_notes = []
     for node, lines in context.live.warnings.items():
         for line in reversed(lines):
+            # the parser separates the connection from the message, but needs a line with a log level
             _, message = read_complaint(f"[WRN] {line}") or ("", line)
             concern = concern_of(message)
-            if concern.pattern not in latest and _is_about_request(context, line, client_names):
-                text = message.replace(context.complaint.account, context.account_name())
-                latest[concern.pattern] = concern.is_routine, Note(f"warning: {text}", node, is_quotation=True)
-    ranked = sorted(latest.values(), key=lambda routine_and_note: routine_and_note[0])
-    yield from (note for _, note in ranked[:_MAX_SHOWN_LINES])
+            if concern.pattern in quoted_patterns or not _is_about_request(context, line, client_names):
+                continue
+            quoted_patterns.add(concern.pattern)
+            with_account_name = message.replace(context.complaint.account, context.account_name())
+            note = Note(f"warning: {with_account_name}", node, is_quotation=True)
+            if concern.is_routine:
+                routine_notes.append(note)
+            else:
+                unusual_notes.append(note)
+    yield from (unusual_notes + routine_notes)[:_MAX_SHOWN_LINES]
 
 
 def _is_about_request(context: RequestContext, line: str, client_names: set[str]) -> bool:

@@ -32,33 +32,21 @@ def mirror_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
-    """Judge whether a stream gets messages from one origin, which is in its account, another account or a domain.
+    """Yield notes on whether a mirror or a sourcing stream gets messages from one origin, the stream that it copies.
 
-    A specific cause comes first, then the findings of checks, then the state of the connection.
+    A specific cause comes first, then the findings of checks, then the state of the connection to the origin.
     """
     state = retention.led_state(stream)
     upstream = _upstream_state(stream, origin.name)
     findings = list(context.link_notes("mirror"))
     # ``active`` is negative if there has never been any contact
     has_no_contact = upstream is not None and (upstream.error or upstream.active < 0)
-    is_broken = bool(findings or has_no_contact)
-    is_behind = upstream is not None and upstream.lag
-    has_copied_nothing = state is not None and not state.last_sequence
-    # an API prefix with $JS. leads to another domain, unless the account imports it
-    request = origin.request_subject(origin.api_prefix)
-    if origin.api_prefix.startswith("$JS.") and not imports_for(context, stream.account, request):
-        if is_broken:
-            title = f"{stream.name} gets no response from the JetStream domain in {origin.api_prefix}"
-            yield possible(title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}.")
-    elif origin.api_prefix:
-        if is_broken or is_behind or has_copied_nothing or _needs_imports(context, stream.account):
-            yield from _judge_way(context, stream, origin, upstream)
-    elif is_broken:
-        yield from _absent_origin(context, stream, origin)
 
+    yield from _judge_origin_settings(context, stream, origin, is_broken=bool(findings or has_no_contact))
     yield from findings
     # JS028 reports filters that match nothing; those of consumers do not belong here
     yield from (note for note in context.finding_notes("JS028") if _is_stream_finding(note))
+
     if upstream is None:
         yield unseen(f"state of its connection to {origin.name}")
     elif has_no_contact and not findings:
@@ -66,8 +54,43 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> It
         yield failed(title, "Examine the origin with --stream", upstream.error or "", is_sure=bool(upstream.error))
     else:
         yield Note(f"{plural(upstream.lag, 'message')} behind {origin.name}")
-        if state is not None and not origin.api_prefix:
-            yield from _newer_origin(context, state, origin.name)
+        is_in_same_account = not origin.api_prefix
+        if state is not None and is_in_same_account:
+            yield from _suspect_recreated_origin(context, state, origin.name)
+
+
+def _judge_origin_settings(
+    context: RequestContext, stream: Stream, origin: Origin, *, is_broken: bool
+) -> Iterator[Note]:
+    """Yield the names and imports that can keep a stream from reaching its origin.
+
+    What is judged depends on where the origin is: in the same account, in another JetStream domain, or in another
+    account. ``is_broken`` means that the stream has no contact with the origin, or that a check reports a fault.
+    """
+    if not origin.api_prefix:
+        if is_broken:
+            yield from _judge_origin_in_account(context, stream, origin)
+        return
+
+    # an API prefix with $JS. leads to another domain, unless the account imports it
+    request = origin.request_subject(origin.api_prefix)
+    is_in_other_domain = origin.api_prefix.startswith("$JS.") and not imports_for(context, stream.account, request)
+    if is_in_other_domain:
+        if is_broken:
+            title = f"{stream.name} gets no response from the JetStream domain in {origin.api_prefix}"
+            yield possible(title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}.")
+        return
+
+    state = retention.led_state(stream)
+    upstream = _upstream_state(stream, origin.name)
+    is_behind = upstream is not None and upstream.lag
+    has_copied_nothing = state is not None and not state.last_sequence
+    if is_broken or is_behind or has_copied_nothing or _needs_imports(context, stream.account):
+        yield from _judge_request_import(context, stream, origin)
+        yield from _judge_delivery_import(context, stream, origin)
+        # flow control begins only after many messages, so its import is suspect only after a lag or an error about it
+        if upstream and (upstream.lag or "flow control" in str(upstream.error)):
+            yield from _judge_needed_import(context, stream, "$JS.FC.>", "service", "")
 
 
 def _needs_imports(context: RequestContext, account: str) -> bool:
@@ -76,43 +99,65 @@ def _needs_imports(context: RequestContext, account: str) -> bool:
     return bool(states) and not any(state.mappings for state in states) and not can_leave_cluster(context, account)
 
 
-def _judge_way(
-    context: RequestContext, stream: Stream, origin: Origin, upstream: UpstreamState | None
-) -> Iterator[Note]:
-    """Follow the subjects with which a stream copies from another account: the request, the messages, flow control."""
+def _judge_request_import(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+    """Yield notes on the service import through which a stream asks its origin in another account for a consumer.
+
+    If the import leads to the JetStream API, it must lead to the right request, in an account that has the origin.
+    """
     request = origin.request_subject(origin.api_prefix)
-    yield from _judge_subject(context, stream, request, "service", f"{origin.field}.external.api = {origin.api_prefix}")
-    for share in imports_for(context, stream.account, request, "service")[:1]:
-        arrival = exported_subject(share, request)
-        if not overlap(arrival, origin.request_subject(API_PREFIX)) and arrival.startswith("$JS.API."):
-            title = f"The request of {stream.name} for its consumer arrives as {_shown(arrival)}"
-            detail = f"The import has subject = {share.subject} and local_subject = {share.local}."
-            yield failed(title, f"Let the import lead to {_shown(origin.request_subject(API_PREFIX))}", detail)
-        elif arrival.startswith("$JS.API."):
-            yield from _absent_in_exporter(context, stream, origin, share.account)
+    api_setting = f"{origin.field}.external.api = {origin.api_prefix}"
+    yield from _judge_needed_import(context, stream, request, "service", api_setting)
 
-    delivery = origin.delivery_subject
+    imports = imports_for(context, stream.account, request, "service")
+    if not imports:
+        return
+    share = imports[0]
+    arriving_subject = exported_subject(share, request)
+    if not arriving_subject.startswith("$JS.API."):
+        return
+    expected_subject = origin.request_subject(API_PREFIX)
+    if overlap(arriving_subject, expected_subject):
+        yield from _judge_origin_in_exporter(context, stream, origin, share.account)
+    else:
+        title = f"The request of {stream.name} for its consumer arrives as {_with_wildcards(arriving_subject)}"
+        detail = f"The import has subject = {share.subject} and local_subject = {share.local}."
+        yield failed(title, f"Let the import lead to {_with_wildcards(expected_subject)}", detail)
+
+
+def _judge_delivery_import(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+    """Yield notes on the stream import through which the messages of an origin in another account arrive.
+
+    The origin sends on the same subject on which the stream listens, so the import must not change that subject.
+    """
+    delivery_subject = origin.delivery_subject
     deliver_setting = f"{origin.field}.external.deliver = {origin.deliver_prefix or 'none'}"
-    yield from _judge_subject(context, stream, delivery, "stream", deliver_setting)
-    for share in imports_for(context, stream.account, delivery, "stream")[:1]:
-        if exported_subject(share, delivery) != delivery:
-            title = f"The import for the messages of {stream.name} changes their subject"
-            detail = (
-                f"The origin sends them on {_shown(delivery)}, because the stream has {deliver_setting}. "
-                f"The import has subject = {share.subject} and local_subject = {share.local}."
-            )
-            yield failed(title, "Import that subject without a local_subject", detail)
-    # flow control begins only after many messages, so its import is suspect only after a lag or an error about it
-    if upstream and (upstream.lag or "flow control" in str(upstream.error)):
-        yield from _judge_subject(context, stream, "$JS.FC.>", "service", "")
+    yield from _judge_needed_import(context, stream, delivery_subject, "stream", deliver_setting)
+
+    imports = imports_for(context, stream.account, delivery_subject, "stream")
+    if not imports:
+        return
+    share = imports[0]
+    if exported_subject(share, delivery_subject) != delivery_subject:
+        title = f"The import for the messages of {stream.name} changes their subject"
+        detail = (
+            f"The origin sends them on {_with_wildcards(delivery_subject)}, because the stream has {deliver_setting}. "
+            f"The import has subject = {share.subject} and local_subject = {share.local}."
+        )
+        yield failed(title, "Import that subject without a local_subject", detail)
 
 
-def _judge_subject(context: RequestContext, stream: Stream, subject: str, kind: str, setting: str) -> Iterator[Note]:
-    """Judge the import of a ``kind`` that a copy needs for a subject. ``setting`` is the one that gives the subject."""
+def _judge_needed_import(
+    context: RequestContext, stream: Stream, subject: str, kind: str, setting: str
+) -> Iterator[Note]:
+    """Yield whether the import that a mirror or a source needs for a subject is in effect, or that it is absent.
+
+    ``kind`` is ``service`` or ``stream``. ``setting`` is the stream's setting that causes the subject, as a text, or
+    empty.
+    """
     if notes := list(judge_imports(context, stream.account, subject, kind)):
         yield from notes
         return
-    title = f"Account {context.account_name()} has no {kind} import of {_shown(subject)}"
+    title = f"Account {context.account_name()} has no {kind} import of {_with_wildcards(subject)}"
     reason = f"Stream {stream.name} uses it, because it has {setting}. " if setting else ""
     detail = reason + nearest_import(context, stream.account, subject, kind)
     yield failed(title, f"Export it as a {kind} from the account of the origin, and import it", detail)
@@ -120,12 +165,12 @@ def _judge_subject(context: RequestContext, stream: Stream, subject: str, kind: 
     yield from context.finding_notes("AC011")
 
 
-def _shown(subject: str) -> str:
+def _with_wildcards(subject: str) -> str:
     """Return a subject with a wildcard for the token that the server chooses."""
     return ".".join("*" if token == "x" else token for token in subject.split("."))  # noqa: S105 - not a password
 
 
-def _absent_in_exporter(context: RequestContext, stream: Stream, origin: Origin, exporter: str) -> Iterator[Note]:
+def _judge_origin_in_exporter(context: RequestContext, stream: Stream, origin: Origin, exporter: str) -> Iterator[Note]:
     """Yield a fault if all servers have listed their streams, and the exporting account lacks the origin."""
     nodes = context.cluster.nodes
     names = [other.name for other in context.cluster.streams if other.account == exporter]
@@ -137,7 +182,7 @@ def _absent_in_exporter(context: RequestContext, stream: Stream, origin: Origin,
     yield failed(title, fix, f"{detail} {nearest(origin.name, names)}".strip())
 
 
-def _absent_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+def _judge_origin_in_account(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
     """Yield a fault if the evidence proves that the account lacks the origin of a stream."""
     if origin.name in listed_streams(context) or gaps_in_streams(context):
         return
@@ -148,10 +193,12 @@ def _absent_origin(context: RequestContext, stream: Stream, origin: Origin) -> I
     yield failed(title, "Create the origin, or correct its name. An origin in another account needs `external`", detail)
 
 
-def _newer_origin(context: RequestContext, state: StreamState, name: str) -> Iterator[Note]:
-    """Doubt the reported lag if an origin has messages, and was created after the last one that the stream has stored.
+def _suspect_recreated_origin(context: RequestContext, state: StreamState, name: str) -> Iterator[Note]:
+    """Yield a possible cause if the origin ``name`` has messages, and was created after the stream last stored one.
 
-    The checks wait until such an origin is older, and allow for clocks that differ. Here a user has complained.
+    The origin may then have been created again, and the stream's reported lag is not to be trusted. The checks wait
+    until such an origin is older, and allow for clocks that differ. This does not wait, because a user has
+    complained.
     """
     origin = retention.led_state(context.cluster.stream(state.account, name))
     if origin is not None and origin.messages and 0 < state.last_at < origin.created_at:

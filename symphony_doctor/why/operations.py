@@ -46,7 +46,10 @@ class Operation(StrEnum):
 
 
 def possible_operations(complaint: Complaint, error: KnownError) -> frozenset[Operation]:
-    """Return the operations that fit the names and the error of a complaint. Often there are several."""
+    """Return the operations of a client that fit the names and the error of a complaint.
+
+    The most specific name decides: a consumer, a subject, a key or an object, a stream. Without a name, all fit.
+    """
     subject = complaint.subject
     if complaint.consumer:
         return frozenset({Operation.CONSUME})
@@ -82,26 +85,33 @@ def written_subjects(complaint: Complaint) -> tuple[str, ...]:
 
 
 def library_reads(complaint: Complaint, stream: Stream | None) -> Iterator[tuple[str, dict[str, str] | None]]:
-    """Yield subject and JSON body of the reads with which a client library begins the request, in their order."""
-    name = complaint.stream
-    if not name:
+    """Yield the subject and the JSON body of each read with which a client library begins the complaint's request.
+
+    For a consumer, a library reads its state. For a bucket, it reads the state of the stream, and then the last message
+    of the key or the object. Nothing is yielded for a plain stream. ``stream`` is ``None`` if it was not seen.
+    """
+    stream_name = complaint.stream
+    if not stream_name:
         return
     if complaint.consumer:
-        yield f"$JS.API.CONSUMER.INFO.{name}.{complaint.consumer}", None
+        yield f"$JS.API.CONSUMER.INFO.{stream_name}.{complaint.consumer}", None
         return
     if not complaint.has_bucket:
         return
-    yield f"$JS.API.STREAM.INFO.{name}", None
-    if stream is None or not (complaint.object or is_valid_key(complaint.key)):
+
+    yield f"$JS.API.STREAM.INFO.{stream_name}", None
+    has_valid_entry = complaint.object or is_valid_key(complaint.key)
+    if stream is None or not has_valid_entry:
         return
     # for a mirror of another account or domain, libraries use the subjects of its origin (nats.go, mapStreamToKVS)
-    origin = stream.config.mirror or ""
-    is_external = origin.startswith("KV_") and retention.setting(stream.config, "mirror.external.api")
-    subject = subject_of(origin if is_external else name, complaint.entry)
+    origin_name = stream.config.mirror or ""
+    is_external_mirror = origin_name.startswith("KV_") and retention.setting(stream.config, "mirror.external.api")
+    addressed_stream = origin_name if is_external_mirror else stream_name
+    entry_subject = subject_of(addressed_stream, complaint.entry)
     if retention.setting(stream.config, "allow_direct"):
-        yield f"$JS.API.DIRECT.GET.{name}.{subject}", None
+        yield f"$JS.API.DIRECT.GET.{stream_name}.{entry_subject}", None
     else:
-        yield f"$JS.API.STREAM.MSG.GET.{name}", {"last_by_subj": subject}
+        yield f"$JS.API.STREAM.MSG.GET.{stream_name}", {"last_by_subj": entry_subject}
 
 
 def api_subjects(complaint: Complaint, stream: Stream | None) -> Iterator[str]:

@@ -43,26 +43,32 @@ _BELOW_SOURCE: Final = lazy_pattern(r"(?:^|\s)~*\^[~^]*$|\.go:[0-9]+ \+0x[0-9a-f
 
 
 def complaint_of(pasted: str, given: Complaint) -> Complaint:
-    """Return the ``given`` complaint with the error in a pasted text, which can be a traceback or a log.
+    """Return the ``given`` complaint with the error from a pasted text, which can be a whole traceback or log.
 
     A short text without a stack is taken whole if it is one message, or a known error that a terminal has wrapped.
-    Otherwise the order is: the line with the most specific known error, the whole of such a short text, the last
-    exception, the last line. Names that only other exceptions contain are added too.
+    Otherwise the error is the first of these that exists: the line with the most specific known error, the whole of a
+    short text without a stack, the last exception, the last line. Names of streams or buckets that only the other
+    exceptions contain are added too.
     """
     lines = _lines_of(pasted)
     # a message is a line that is neither a stack frame nor source code
     message_indexes = list(_message_indexes(lines))
     messages = [lines[index] for index in message_indexes]
     candidates = messages or lines
-    whole_text = " ".join(" ".join(candidates).split())
+    words = " ".join(candidates).split()
+    whole_text = " ".join(words)
     has_stack = len(candidates) < len(lines)
     is_short_without_stack = not has_stack and len(whole_text) <= LONGEST
     if is_short_without_stack and (len(messages) <= 1 or known_error(whole_text)):
         return replace(given, error=whole_text)
+
+    # of a huge text, only the end is compared with the known errors
     distinct_lines = _distinct_parts(candidates)
+    last_lines = _tail(distinct_lines)
     exceptions = _tail([line for line in distinct_lines if _EXCEPTION.search(line)])
-    exceptions_with_stack = _tail(_distinct_parts(_exceptions_with_stack(lines, message_indexes)))
-    if known_line := _line_with_known_error(exceptions_with_stack, exceptions, _tail(distinct_lines)):
+    all_with_stack = _exceptions_with_stack(lines, message_indexes)
+    exceptions_with_stack = _tail(_distinct_parts(all_with_stack))
+    if known_line := _line_with_known_error(exceptions_with_stack, exceptions, last_lines):
         error = known_line
     elif is_short_without_stack:
         error = whole_text
@@ -70,7 +76,8 @@ def complaint_of(pasted: str, given: Complaint) -> Complaint:
         error = exceptions[-1]
     else:
         error = distinct_lines[-1]
-    return replace(_with_names_of_wrappers(given, error, exceptions), error=error)
+    complaint = _with_names_of_wrappers(given, error, exceptions)
+    return replace(complaint, error=error)
 
 
 def _line_with_known_error(
@@ -102,15 +109,15 @@ def _lines_of(pasted: str) -> list[str]:
 
 
 def _message_indexes(lines: Sequence[str]) -> Iterator[int]:
-    """Yield the index of each line that is neither a stack frame nor quoted source code.
+    """Yield the index of each line of a traceback or log that is neither a stack frame nor quoted source code.
 
     Source code would mislead: its variables look like the names of streams or buckets.
     """
+    # where the latest Python frame begins, while its source code can still follow
     frame_column = None
     frame_index = 0
     for index, line in enumerate(lines):
         if frame := _PYTHON_FRAME.search(line):
-            # remember where this Python frame starts, to recognise its source code in the next lines
             frame_column = frame.start()
             frame_index = index
             continue
@@ -119,11 +126,15 @@ def _message_indexes(lines: Sequence[str]) -> Iterator[int]:
             is_indented = not line[frame_column : frame_column + 2].strip()
             # a chat program removes indentation, so the line right after a frame counts too
             follows_frame = index == frame_index + 1
-            if is_indented or (follows_frame and not _EXCEPTION.search(line)):
-                continue  # the source code of a Python frame
+            is_python_source = is_indented or (follows_frame and not _EXCEPTION.search(line))
+            if is_python_source:
+                continue
             frame_column = None
+
+        # other source code is recognised by the line below it, such as "~~^^" or Go's "file.go:12"
         is_source = index + 1 < len(lines) and _is_below_source(lines[index + 1])
-        if not (is_source or _FRAME.search(line) or _is_below_source(line)):
+        is_part_of_stack = is_source or _FRAME.search(line) or _is_below_source(line)
+        if not is_part_of_stack:
             yield index
 
 
@@ -200,9 +211,11 @@ def _most_specific(lines: Sequence[str]) -> str:
 
 
 def _with_names_of_wrappers(given: Complaint, error: str, exceptions: Sequence[str]) -> Complaint:
-    """Add the names that only the other exceptions of a chain contain, such as the bucket that a program opened.
+    """Return the ``given`` complaint with the names that only the other exceptions of a chain contain.
 
-    ``error`` is the chosen line. Its names take precedence, but are added only later, so their fields stay empty.
+    An example is the bucket that a program tried to open, in an exception that wraps the library's error. ``error``
+    is the line that was chosen as the error. Its own names take precedence, but are added only later, so their
+    fields stay empty here.
     """
     from_error = given.with_names_in(error)
     from_chain = from_error

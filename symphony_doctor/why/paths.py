@@ -47,9 +47,11 @@ def exported_subject(share: Share, subject: str) -> str:
 
 
 def apply_mapping(subject: str, source: str, destination: str) -> str:
-    """Fill the placeholders of ``destination`` with the tokens of a subject that the wildcards of ``source`` match.
+    """Return the subject that a message gets from a mapping of the pattern ``source`` to the pattern ``destination``.
 
-    Placeholders are ``*``, ``>``, ``$1`` and ``{{wildcard(1)}}``. Any other function becomes ``*``.
+    The placeholders in ``destination`` are filled with the tokens of ``subject`` that the wildcards of ``source``
+    match. Placeholders are ``*``, ``>``, ``$1`` and ``{{wildcard(1)}}``. Any other function becomes ``*``. For
+    example, the mapping of ``a.*.>`` to ``b.$1.>`` turns ``a.x.y`` into ``b.x.y``.
     """
     tokens = subject.split(".")
     source_tokens = source.split(".")

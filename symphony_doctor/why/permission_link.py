@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
-from typing import Final, Literal
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, Final, Literal
 
 from msgspec import Struct
 
@@ -55,7 +55,11 @@ class _NeededPermission(Struct, frozen=True):
 
 
 def permission_link(context: RequestContext) -> Iterator[Note]:
-    """Judge the violations that the servers have logged, and the permissions of the user."""
+    """Yield the permission violations in the client's error and in the logs, then judge the user's permissions.
+
+    That needs the user of ``--as``. Its permissions are compared with each subject that the request may need. A denied
+    subject is not a cause if the request may not need it, and the logs would have shown an attempt to use it.
+    """
     permissions = context.live.permissions
     user = context.live.user
     yield from _reported_violation(context)
@@ -66,6 +70,7 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
     if permissions is None:
         yield unseen("server reports the permissions of this user")
         return
+
     allowed_subjects = []
     for needed in _needed_permissions(context, permissions):
         rules = permissions.publish if needed.verb == "publish" else permissions.subscribe
@@ -79,6 +84,7 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
         yield Note(f"{user.name} may use {first_few(allowed_subjects, 3)}")
     else:
         yield unseen("subject was named")
+
     is_restricted = permissions != Permissions()
     if is_restricted:
         # the client may use further subjects, whose violations only the logs show
@@ -95,35 +101,46 @@ def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermi
     is_inbox = needed.verb == "subscribe" and needed.subject.upper().startswith("_INBOX")
     target = "_INBOX.>, which replies need" if is_inbox else needed.subject
     title = f"User {user.name} may not {needed.verb} to {target}"
-    sentences = (denying_setting(context, user, needed.verb, needed.subject), _origin_of_subject(context, user, needed))
+    sentences = (denying_setting(context, user, needed.verb, needed.subject), _likely_mistake(context, user, needed))
     detail = " ".join(filter(None, sentences))
     return failed(title, _permission_fix(needed.verb, needed.subject), detail, is_sure=needed.is_sure)
 
 
-def _origin_of_subject(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
-    """Explain why a client may use a denied subject by mistake. Return an empty text if nothing suggests it."""
+def _likely_mistake(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
+    """Return a sentence on why a client may use a denied subject by mistake; empty if nothing suggests a mistake.
+
+    The mistakes: another inbox prefix, a JetStream domain, the other kind of get, and a misspelt stream name.
+    """
     complaint = context.complaint
     # a library subscribes to PREFIX.ID or PREFIX.ID.* for its replies
     is_inbox = needed.verb == "subscribe" and re.search(r"\.[A-Za-z0-9]{22}(\.\*)?$", needed.subject)
     if is_inbox and not needed.subject.upper().startswith("_INBOX."):
         return "It has the form of an inbox, as of a client with another inbox_prefix."
-    if domain := re.match(r"(?i)\$JS\.([^.]+)\.API\.", needed.subject):
-        return f"A client uses this subject if its JetStream domain is {domain[1]}."
-    from_leader = f"$JS.API.STREAM.MSG.GET.{complaint.stream}"
-    direct = ".".join((f"$JS.API.DIRECT.GET.{complaint.stream}", *written_subjects(complaint)[:1]))
-    for denied, other, value in ((from_leader, direct, "false"), (direct, from_leader, "true")):
-        if needed.subject.lower() == denied.lower() and not denying_setting(context, user, "publish", other):
-            return f"Libraries use this kind of get because the stream has allow_direct = {value}."
-    if complaint.stream and context.stream is None and not gaps_in_streams(context):
-        similar = nearest(complaint.stream, listed_streams(context), lead=MISSPELT)
-        return f"The account has no {complaint.stream_words}. {similar}" if similar else ""
+    if domain_match := re.match(r"(?i)\$JS\.([^.]+)\.API\.", needed.subject):
+        return f"A client uses this subject if its JetStream domain is {domain_match[1]}."
+
+    # there are two kinds of get, and the user may be allowed only the one that the library does not use
+    leader_get = f"$JS.API.STREAM.MSG.GET.{complaint.stream}"
+    direct_get = f"$JS.API.DIRECT.GET.{complaint.stream}"
+    if entry_subjects := written_subjects(complaint):
+        direct_get += f".{entry_subjects[0]}"
+    for used_get, other_get, allow_direct in ((leader_get, direct_get, "false"), (direct_get, leader_get, "true")):
+        if needed.subject.lower() == used_get.lower() and not denying_setting(context, user, "publish", other_get):
+            return f"Libraries use this kind of get because the stream has allow_direct = {allow_direct}."
+
+    is_stream_absent = complaint.stream and context.stream is None and not gaps_in_streams(context)
+    if is_stream_absent:
+        similar_names = nearest(complaint.stream, listed_streams(context), lead=MISSPELT)
+        return f"The account has no {complaint.stream_words}. {similar_names}" if similar_names else ""
     return ""
 
 
 def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str) -> str:
-    """Name the list that denies a user to ``publish`` or ``subscribe`` to a subject, and the JWT that has it.
+    """Return a sentence that names the JWT and the field which forbid a user to use a subject.
 
-    Return an empty text if the permissions allow it.
+    ``verb`` is ``publish`` or ``subscribe``. The JWT is the user's own, or that of its account if the permissions come
+    from a scoped signing key or from the defaults. The result is empty if the permissions allow the subject, or are
+    unknown.
     """
     account = account_of(user)
     claims = context.live.claims.get(account, {})
@@ -131,51 +148,83 @@ def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str)
     permissions = permissions_in(rights)
     if permissions is None:
         return ""
+    # the place of the permissions in the account's JWT; empty if they are in the user's own
     prefix = prefix_of_permissions(user, claims)
     owner = f"account {context.account_name(account)}" if prefix else f"user {user.name}"
+    if verb == "publish" and (sentence := _denial_by_response_claim(rights, subject, owner, prefix)):
+        return sentence
+
     rules = permissions.publish if verb == "publish" else permissions.subscribe
-    field = f"{prefix}{verb[:3]}"
-    responses = rights.get("resp") if isinstance(rights.get("resp"), dict) else None
-    if verb == "publish" and responses is not None and subject.startswith(_REPLY_PREFIXES):
-        count = responses.get("max") or 1
-        seconds = value_words(responses.get("ttl") or _DEFAULT_RESPONSE_TTL, Unit.NANOSECONDS)
-        return f"The JWT of {owner} has {prefix}resp.max = {count} and {prefix}resp.ttl = {seconds}."
-    if verb == "publish" and responses is not None and not (rights.get("pub") or {}).get("allow"):
-        parts = [f"{prefix}resp.{key}" for key in ("max", "ttl") if key in responses] or [f"{prefix}resp"]
-        return f"The JWT of {owner} has {join_names(parts)}. Without {field}.allow, that allows only replies."
-    if denying := [pattern for pattern in rules.deny or () if _matches(pattern, subject)]:
-        return f"The JWT of {owner} has {field}.deny = {denying[0]}."
-    # a pattern with a queue group allows only subscriptions in that group
-    if rules.allow and not any(_matches(pattern, subject) and " " not in pattern for pattern in rules.allow):
+    field = f"{prefix}{verb[:3]}"  # a JWT calls them pub and sub
+    if denying_patterns := [pattern for pattern in rules.deny or () if _permission_matches(pattern, subject)]:
+        return f"The JWT of {owner} has {field}.deny = {denying_patterns[0]}."
+    # a pattern with a space names a queue group, and allows only subscriptions in that group
+    if rules.allow and not any(_permission_matches(pattern, subject) and " " not in pattern for pattern in rules.allow):
         return f"The JWT of {owner} has {field}.allow = {first_few(rules.allow, 4)}."
     return ""
 
 
-def _matches(pattern: str, subject: str) -> bool:
+def _denial_by_response_claim(rights: Mapping[str, Any], subject: str, owner: str, prefix: str) -> str:
+    """Return a sentence on how the claim ``resp`` can forbid a user to publish to a subject; empty if it cannot.
+
+    The claim allows replies, but only so many and for so long. Without a list pub.allow, it forbids all other subjects.
+    ``owner`` is the user or account whose JWT has the claim, and ``prefix`` the claim's place in that JWT.
+    """
+    response_claim = rights.get("resp")
+    if not isinstance(response_claim, dict):
+        return ""
+    if subject.startswith(_REPLY_PREFIXES):
+        max_replies = response_claim.get("max") or 1
+        ttl = value_words(response_claim.get("ttl") or _DEFAULT_RESPONSE_TTL, Unit.NANOSECONDS)
+        return f"The JWT of {owner} has {prefix}resp.max = {max_replies} and {prefix}resp.ttl = {ttl}."
+    publish_claim = rights.get("pub") or {}
+    if publish_claim.get("allow"):
+        return ""
+    fields = [f"{prefix}resp.{key}" for key in ("max", "ttl") if key in response_claim] or [f"{prefix}resp"]
+    return f"The JWT of {owner} has {join_names(fields)}. Without {prefix}pub.allow, that allows only replies."
+
+
+def _permission_matches(pattern: str, subject: str) -> bool:
     """Tell whether a permission matches a subject, which nats-py reports in lower case."""
     is_lowered = subject.islower() and subject.startswith(("$", "_"))
     return Subjects(allow=(pattern.lower() if is_lowered else pattern,)).permits(subject)
 
 
 def _reported_violation(context: RequestContext) -> Iterator[Note]:
-    """Yield the user whose permissions deny the subject in the client's own error."""
+    """If the client's error is a permission violation, yield the fault of the user that lacks this permission.
+
+    The error names the subject, but not the user. So take the first known user of the account that is denied the
+    subject, preferably one that the logs name. The cause is certain if they do, or if no other user is denied it.
+    """
     match = re.search(r"""(?i)violation for (publish|subscription) to \\?["']?([^\s"'\\]+)""", context.complaint.error)
     if match is None:
         return
-    verb: _Verb = "publish" if match[1].lower() == "publish" else "subscribe"
-    # the log has the subject in its true case
-    logged = [event.about.partition(" to ")[2] for _, event in _recent_denials(context)]
-    subject = next((text for text in logged if text.lower() == match[2].lower()), match[2])
-    users = [user for user in known_users(context) if user.account == context.complaint.account]
-    denied = [user for user in users if denying_setting(context, user.jwt, verb, subject)]
-    logged_peers = {event.peer for _, event in _recent_denials(context) if event.about.endswith(f" {subject}")}
-    logged_users = [user for user in denied if _is_client(user, logged_peers)]
-    for user in (logged_users or denied)[:1]:
-        is_sure = bool(logged_users) or len(denied) == 1
-        yield _missing_permission(context, user.jwt, _NeededPermission(verb, subject, is_sure))
+    action, reported_subject = match.groups()
+    verb: _Verb = "publish" if action.lower() == "publish" else "subscribe"
+    denials = [event for _, event in _recent_denials(context)]
+    subject = _subject_as_logged(reported_subject, denials)
+
+    account_users = [user for user in known_users(context) if user.account == context.complaint.account]
+    denied_users = [user for user in account_users if denying_setting(context, user.jwt, verb, subject)]
+    if not denied_users:
+        return
+    logged_clients = {event.peer for event in denials if event.about.endswith(f" {subject}")}
+    logged_users = [user for user in denied_users if _is_named_in_log(user, logged_clients)]
+    blamed_user = logged_users[0] if logged_users else denied_users[0]
+    is_sure = bool(logged_users) or len(denied_users) == 1
+    yield _missing_permission(context, blamed_user.jwt, _NeededPermission(verb, subject, is_sure))
 
 
-def _is_client(user: KnownUser, logged_names: Collection[str]) -> bool:
+def _subject_as_logged(reported_subject: str, denials: list[LogEvent]) -> str:
+    """Return a subject in its true case if a log has it, else unchanged. nats-py reports subjects in lower case."""
+    for event in denials:
+        _, _, logged_subject = event.about.partition(" to ")
+        if logged_subject.lower() == reported_subject.lower():
+            return logged_subject
+    return reported_subject
+
+
+def _is_named_in_log(user: KnownUser, logged_names: Collection[str]) -> bool:
     """Tell whether a log names a user, which it does by the name of its connection or by its key."""
     return user.jwt.subject in logged_names or (user.peer is not None and user.peer.name in logged_names)
 
@@ -190,7 +239,7 @@ def _permission_fix(verb: str, subject: str) -> str:
 
 
 def _logged_violations(context: RequestContext) -> Iterator[Note]:
-    """Yield the recent permission violations in the logs that fit the request and its clients.
+    """Yield a cause for each recent permission violation in the logs that fits the request and its clients.
 
     A violation counts if its client is involved in the request, or if no server has listed the account's clients. In
     the latter case, it is certain only if the user's error is about permissions too.
@@ -201,26 +250,41 @@ def _logged_violations(context: RequestContext) -> Iterator[Note]:
         return
     user_clients = context.client_names(of_user=True)
     account_clients = context.client_names(of_user=False)
+    are_clients_unknown = not answered(live.clients)
     is_permission_error = context.error.links == ("permission",)
     has_subscriber = bool(live.hops and subscriptions_in(live.hops[-1].subscriptions))
-    candidates = known_users(context)
+    users = known_users(context)
+
     for node, event in denials:
         verb, _, subject = event.about.partition(" to ")
-        if event.peer == OWN_NAME or not _is_denial_of_request(context, verb, subject):
+        is_of_doctor = event.peer == OWN_NAME
+        if is_of_doctor or not _is_denial_of_request(context, verb, subject):
             continue
         # a denied subscription of any client in the account can explain why the subject has no subscriber
         may_be_missing_subscriber = verb == "subscribe" and context.complaint.subject and not has_subscriber
         involved_clients = account_clients if may_be_missing_subscriber else user_clients
         is_involved = event.peer in involved_clients
-        if is_involved or not answered(live.clients):
-            title = f"{cut_middle(event.peer, 40) or 'A client'} lacks the permission to {event.about}"
-            if queue := re.search(r', Queue: \\?"([^"\\]*)', event.text):
-                title += f" in queue group {queue[1]}"
-            fix = _permission_fix(verb, subject)
-            users = (user.jwt for user in candidates if _is_client(user, {event.peer}))
-            settings = filter(None, (denying_setting(context, user, verb, subject) for user in users))
-            detail = f"The server has logged it. {next(settings, '')}".strip()
-            yield failed(title, fix, detail, node, is_sure=is_involved or is_permission_error)
+        if is_involved or are_clients_unknown:
+            yield _logged_violation_note(context, node, event, users, is_sure=is_involved or is_permission_error)
+
+
+def _logged_violation_note(
+    context: RequestContext, node: str, event: LogEvent, users: list[KnownUser], *, is_sure: bool
+) -> Note:
+    """Return the fault of a permission violation in a node's log.
+
+    If the logged client is one of the ``users``, the detail names the field of its JWT that denies the subject.
+    """
+    verb, _, subject = event.about.partition(" to ")
+    title = f"{cut_middle(event.peer, 40) or 'A client'} lacks the permission to {event.about}"
+    if queue_match := re.search(r', Queue: \\?"([^"\\]*)', event.text):
+        title += f" in queue group {queue_match[1]}"
+    setting_sentence = ""
+    for user in users:
+        if not setting_sentence and _is_named_in_log(user, {event.peer}):
+            setting_sentence = denying_setting(context, user.jwt, verb, subject)
+    detail = f"The server has logged it. {setting_sentence}".strip()
+    return failed(title, _permission_fix(verb, subject), detail, node, is_sure=is_sure)
 
 
 def _recent_denials(context: RequestContext) -> list[tuple[str, LogEvent]]:
@@ -256,43 +320,60 @@ def _is_denial_of_request(context: RequestContext, verb: str, denied_subject: st
 def _needed_permissions(context: RequestContext, permissions: Permissions) -> Iterator[_NeededPermission]:
     """Yield the permissions that the request may need: for its subject, its reply, and the JetStream API.
 
-    If the complaint has no subject, a sample subject of its stream stands in. That is never certain to be needed.
+    If the complaint has no subject, that of its key or a sample subject of its stream stands in. Such a subject is
+    never certain to be needed. The user's ``permissions`` give hints on whether it subscribes, and on its inbox.
     """
     complaint = context.complaint
-    subject = next(iter(written_subjects(complaint)), "") if complaint.entry else ""
-    subject = complaint.subject or subject or complaint.traced_subject(context.cluster)
-    subscribable = permissions.subscribe.allow or ()
+    subject = _requested_subject(context)
+    subscribable_patterns = permissions.subscribe.allow or ()
     if subject:
-        seems_subscriber = not complaint.error and any(overlap(pattern, subject) for pattern in subscribable)
+        seems_subscriber = not complaint.error and any(overlap(pattern, subject) for pattern in subscribable_patterns)
         is_subscription_error = re.search(r"(?i)subscription (to|violation)", complaint.error)
+        # a consumer's client publishes only to $ subjects, such as the API; any other subject is one that it reads
+        may_publish = subject.startswith("$") or not complaint.consumer
         if seems_subscriber or is_subscription_error:
             yield _NeededPermission("subscribe", subject, is_sure=bool(complaint.subject))
-        # a consumer's client publishes only to $ subjects, such as the API; any other subject is one that it reads
-        elif subject.startswith("$") or not complaint.consumer:
+        elif may_publish:
             yield _NeededPermission("publish", subject, is_sure=bool(complaint.subject))
+
     may_expect_reply = complaint.stream or complaint.error or not subject
     if may_expect_reply:
         # _INBOX.x.* stands for the default inbox, which a client with another inbox prefix does not need
-        has_custom_inbox = any(pattern.startswith("_") or "inbox" in pattern.lower() for pattern in subscribable)
+        has_custom_inbox = any(
+            pattern.startswith("_") or "inbox" in pattern.lower() for pattern in subscribable_patterns
+        )
         yield _NeededPermission("subscribe", "_INBOX.x.*", is_sure=bool(complaint.error) and not has_custom_inbox)
     if complaint.stream:
         yield from _jetstream_permissions(context)
 
 
-def _jetstream_permissions(context: RequestContext) -> Iterator[_NeededPermission]:
-    """Yield the permissions that a library needs to open the bucket, get the key, or use the consumer."""
+def _requested_subject(context: RequestContext) -> str:
+    """Return the complaint's subject, else that of its key or object, else a sample of its stream; or an empty text."""
     complaint = context.complaint
-    deliver_subjects = [
-        str(consumer.config["deliver_subject"])
-        for consumer in items_of(consumers_of(context))
-        if consumer.name == complaint.consumer and consumer.config.get("deliver_subject")
-    ]
-    for subject in deliver_subjects:
-        yield _NeededPermission("subscribe", subject, is_sure=False)
-    subjects = list(api_subjects(complaint, context.stream))
-    if not subjects and not complaint.subject:
-        subjects = [f"$JS.API.STREAM.INFO.{complaint.stream}"]
-    for subject in subjects:
-        is_unused_pull = deliver_subjects and ".MSG.NEXT." in subject
+    if complaint.subject:
+        return complaint.subject
+    if complaint.entry and (entry_subjects := written_subjects(complaint)):
+        return entry_subjects[0]
+    return complaint.traced_subject(context.cluster)
+
+
+def _jetstream_permissions(context: RequestContext) -> Iterator[_NeededPermission]:
+    """Yield the permissions that a library may need to open the bucket, get the key, or use the consumer.
+
+    The client of a push consumer subscribes to the consumer's deliver subject, and sends no pulls.
+    """
+    complaint = context.complaint
+    is_push_consumer = False
+    for consumer in items_of(consumers_of(context)):
+        deliver_subject = consumer.config.get("deliver_subject")
+        if consumer.name == complaint.consumer and deliver_subject:
+            is_push_consumer = True
+            yield _NeededPermission("subscribe", str(deliver_subject), is_sure=False)
+
+    request_subjects = list(api_subjects(complaint, context.stream))
+    if not request_subjects and not complaint.subject:
+        request_subjects = [f"$JS.API.STREAM.INFO.{complaint.stream}"]
+    for subject in request_subjects:
+        is_unused_pull = is_push_consumer and ".MSG.NEXT." in subject
         if not is_unused_pull:
             yield _NeededPermission("publish", subject, is_sure=False)

@@ -75,7 +75,7 @@ def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, i
     return pulls_by_consumer
 
 
-def unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
+def count_unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
     """Return a lower bound for the number of pulls and direct gets that had no subscriber; 0 if it is unknown.
 
     The account's import of ``$JS.API.>`` counts every request. From that, subtract the ordinary API requests, which the
@@ -91,20 +91,23 @@ def unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters
     outer_increases = _increases(outer_start.of_account, outer_end.of_account)
     inner_increases = _increases(inner_start.of_account, inner_end.of_account)
     if not system_increases or outer_increases is None or inner_increases is None:
-        return 0
+        return 0  # a counter has gone or has started again, or the system account has none
+
     # the system account receives each API request on every server
     api_request_count = max(system_increases.values())
     imports = [subscription for subscription in inner_increases if subscription.subject == _API]
     # each server has one import, so a further subscription to its subject is a client's
     has_other_subscriber = len(imports) > len({subscription.node for subscription in imports})
     # an API request may have deleted a consumer, and with it the count of its pulls
-    if has_other_subscriber or (api_request_count and not is_steady):
+    may_have_lost_counter = api_request_count and not is_steady
+    if has_other_subscriber or may_have_lost_counter:
         return 0
+
+    total_count = sum(inner_increases[subscription] for subscription in imports)
+    received_count = sum(count for subscription, count in outer_increases.items() if subscription.subject != _API)
     # a request that has a subscriber passes the import of each server that it is routed to
     server_count = len({subscription.node for subscription in system_increases})
-    deliveries = sum(count for subscription, count in outer_increases.items() if subscription.subject != _API)
-    imported = sum(inner_increases[subscription] for subscription in imports)
-    return max(0, imported - api_request_count - server_count * deliveries)
+    return max(0, total_count - api_request_count - server_count * received_count)
 
 
 def _increases(before: dict[_Subscription, int], after: dict[_Subscription, int]) -> dict[_Subscription, int] | None:

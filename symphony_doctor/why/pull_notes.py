@@ -22,7 +22,7 @@ def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
         for rule, refusal in watched.refusals.items():
             title = f"Consumer {name} refuses pulls: {refusal.reason}"
             pulls = plural(watched.pulls, "pull")
-            detail = f"It refused {watched.refused[rule]} of {pulls}. {_TIMEOUT_HINT}{_receivers(watched)}"
+            detail = f"It refused {watched.refused[rule]} of {pulls}. {_TIMEOUT_HINT}{_receivers_sentence(watched)}"
             yield failed(title, refusal.fix, detail, is_sure=is_sure)
 
 
@@ -48,41 +48,56 @@ def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
 
 
 def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
-    """Yield what can explain why a pull consumer delivers nothing, if no pull was seen to break a rule.
+    """Yield a possible cause for a pull consumer that has pending messages, but no waiting pull.
 
-    The possible causes: its pulls are unknown, and it has limits that can refuse them; or it got pulls during
-    `--listen`, and delivered nothing. Both need pending messages and no waiting pull.
+    If its pulls are unknown, the cause is that it has limits which can refuse them. If `--listen` has counted pulls,
+    the cause is that they got no message. Yield nothing if a pause or a refused pull explains the consumer already.
     """
     complaint = context.complaint
     listened = context.live.listened
-    is_publish = complaint.subject and not complaint.subject.startswith("$JS.") and not complaint.consumer
     watched = listened.consumers.get(consumer.name) if listened else None
+    is_publish = complaint.subject and not complaint.subject.startswith("$JS.") and not complaint.consumer
     is_push_consumer = consumer.config.get("deliver_subject")
     is_explained = consumer.paused or (watched and watched.refusals)
     if is_publish or is_push_consumer or is_explained:
         return
-    # None if unknown, as without --listen
-    pull_count = count_of_pulls(context, consumer.name)
-    if pull_count == 0 or not consumer.num_pending or consumer.num_waiting:
-        return
+    if not consumer.num_pending or consumer.num_waiting:
+        return  # it has nothing to deliver, or has accepted a pull
+
     # pulls that were watched have been compared with the limits, and broke none
-    is_compared = watched is not None and watched.pulls > 0
-    suspected_limits = [] if is_compared else limits_in(consumer.config)
-    if pull_count is None and suspected_limits:
-        title = (
-            f"Consumer {consumer.name} has messages and no waiting pull, "
-            f"and limits pulls: {join_names(suspected_limits)}"
-        )
-        detail = f"It refuses a pull that breaks such a limit. {_TIMEOUT_HINT} Its client may also be stopped or busy."
-        yield possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
+    are_pulls_compared = watched is not None and watched.pulls > 0
+    pull_count = count_of_pulls(context, consumer.name)
+    if pull_count is None:
+        # the pulls were neither watched nor counted, as without --listen
+        if limits := limits_in(consumer.config):
+            yield _pull_limits_note(context, consumer, limits)
     elif pull_count and _has_delivered_nothing(context, consumer.name):
-        title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pull_count, 'pull')}"
-        if suspected_limits:
-            detail = f"It refuses a pull that breaks its limits: {join_names(suspected_limits)}. {_TIMEOUT_HINT}"
-            yield possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
-        else:
-            fix = "Check the options of the client's fetch, and that the client may subscribe to its inbox"
-            yield possible(title, fix if is_compared else f"{fix}. {_how_to_see_pulls(context)}")
+        yield _unserved_pulls_note(context, consumer, pull_count, are_pulls_compared=are_pulls_compared)
+
+
+def _pull_limits_note(context: RequestContext, consumer: ConsumerState, limits: list[str]) -> Note:
+    """Return the possible cause that a consumer refuses pulls, which were not seen, for breaking its ``limits``."""
+    title = f"Consumer {consumer.name} has messages and no waiting pull, and limits pulls: {join_names(limits)}"
+    detail = f"It refuses a pull that breaks such a limit. {_TIMEOUT_HINT} Its client may also be stopped or busy."
+    return possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
+
+
+def _unserved_pulls_note(
+    context: RequestContext, consumer: ConsumerState, pull_count: int, *, are_pulls_compared: bool
+) -> Note:
+    """Return the possible cause that a consumer with messages got pulls during `--listen`, and delivered nothing.
+
+    ``are_pulls_compared`` means that the doctor has seen these pulls, and they broke no limit of the consumer. If they
+    were only counted, its limits are suspected, and the remedy tells how to see the pulls.
+    """
+    title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pull_count, 'pull')}"
+    fix = "Check the options of the client's fetch, and that the client may subscribe to its inbox"
+    if are_pulls_compared:
+        return possible(title, fix)
+    if limits := limits_in(consumer.config):
+        detail = f"It refuses a pull that breaks its limits: {join_names(limits)}. {_TIMEOUT_HINT}"
+        return possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
+    return possible(title, f"{fix}. {_how_to_see_pulls(context)}")
 
 
 def _how_to_see_pulls(context: RequestContext) -> str:
@@ -125,7 +140,7 @@ def count_of_pulls(context: RequestContext, consumer: str) -> int | None:
     return listened.counted_pulls.get(consumer)
 
 
-def _receivers(watched: WatchedConsumer) -> str:
+def _receivers_sentence(watched: WatchedConsumer) -> str:
     """Return a sentence that names the clients which got the last refusal; empty if they are unknown."""
     labels = dict.fromkeys(client.label for _, client in clients_in(watched.receivers))
     return f" The last refusal went to {first_few(labels, 2)}." if labels else ""

@@ -43,7 +43,10 @@ class Pull(Struct, frozen=True):
 
 
 def pull_in(body: bytes) -> Pull | None:
-    """Read a pull as a server does: JSON, else the size of the batch, else one message. ``None`` if it is invalid."""
+    """Parse the body of a pull request as a server does. Return ``None`` if it has invalid JSON.
+
+    A body that is not a JSON object is the size of the batch. If it is not a number either, it asks for one message.
+    """
     text = body.strip()
     if not text.startswith(b"{"):
         is_number = re.fullmatch(rb"[+-]?[0-9]{1,18}", text)
@@ -125,7 +128,11 @@ def _limit_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
 
 
 def _priority_refusal(pull: Pull, config: Mapping[str, Any]) -> PullRefusal | None:
-    """Return a refusal if the priority options of a pull do not fit the policy or the groups of its consumer."""
+    """Return a refusal if the priority options of a pull do not fit the policy or the groups of its consumer.
+
+    Return ``None`` if they fit, if the pull is not JSON and so has no options, or if the consumer's server is too
+    old to know priority groups.
+    """
     # a server before 2.11 does not write its version into the metadata
     version = config.get("metadata", {}).get("_nats.ver", "")
     if not pull.is_json or version not in PRIORITY_GROUPS:

@@ -80,18 +80,23 @@ class StreamWatch:
             await watch.started.wait()
 
     def notice(self, advisory: Event) -> None:
-        """React to a consumer that is created or deleted, or that loses or elects its leader."""
+        """Update the watches after an advisory that a consumer was created or deleted, or lost or elected its leader.
+
+        A new consumer gets a watch, and an existing watch reads its consumer again at once.
+        """
         if advisory.stream != self._stream or self._is_stopped:
             return
-        is_new_consumer = advisory.action == "create" and advisory.consumer
-        if is_new_consumer and self._named_consumer in {"", advisory.consumer}:
-            self._watch_consumer(
-                advisory.consumer, Missing.of(Reason.NOT_READ, "the first pulls of a new consumer", "can be missed")
-            )
+        is_created = advisory.action == "create"
+        is_wanted_consumer = advisory.consumer and self._named_consumer in {"", advisory.consumer}
+        if is_created and is_wanted_consumer:
+            lacking = Missing.of(Reason.NOT_READ, "the first pulls of a new consumer", "can be missed")
+            self._watch_consumer(advisory.consumer, lacking)
+
         is_gone = advisory.action == "delete" or advisory.type.endswith("consumer_quorum_lost")
-        if is_gone or advisory.action == "create" or advisory.type.endswith("consumer_leader_elected"):
+        has_new_leader = advisory.type.endswith("consumer_leader_elected")
+        if is_created or is_gone or has_new_leader:
             for name, watch in self._watches.items():
-                # an advisory without a consumer is about the stream, and so concerns all of them
+                # an advisory without a consumer is about the stream, and so concerns all its consumers
                 if advisory.consumer in {"", name}:
                     watch.check_now(is_gone=is_gone)
 
@@ -121,7 +126,7 @@ class StreamWatch:
             return ()
         response = parsed(reply, _Reply) or _Reply(error=ApiError(description="an unexpected response"))
         if response.error:
-            self._listened.pulls_lacking = _refused("CONSUMER.NAMES", response.error)
+            self._listened.pulls_lacking = _reason_of_error("CONSUMER.NAMES", response.error)
             self._listened.has_own_errors = True
         return response.consumers or ()
 
@@ -177,7 +182,11 @@ class _ConsumerWatch:
         self._wake.set()
 
     async def run(self) -> None:
-        """Check the consumer at intervals until ``stop``. ``started`` is set after the first check or a failure."""
+        """Watch the consumer's pulls until ``stop`` is called, and check at intervals that its leader still responds.
+
+        Each check subscribes to the pulls or unsubscribes from them. ``started`` is set after the first check or a
+        failure. A failure ends the watch, and is recorded as the reason why pulls were missed.
+        """
         try:
             if not self._client.permissions.subscribe.permits(self._subject):
                 self._watched.lacking = Missing.of(Reason.NOT_ALLOWED, "subscription to pulls")
@@ -198,7 +207,10 @@ class _ConsumerWatch:
             self.started.set()
 
     async def _check(self) -> bool:
-        """Subscribe if the leader of the consumer responds, else unsubscribe. Return whether it may exist."""
+        """Subscribe to the consumer's pulls if its leader responds, else unsubscribe. Return whether it may exist.
+
+        A subscription without a working consumer would turn the clients' "no responders" into a timeout.
+        """
         if self._is_gone:
             self._is_gone = False
             await self._unsubscribe(Missing.of(Reason.NOT_READ, "the consumer", "was deleted or lost its leader"))
@@ -232,7 +244,7 @@ class _ConsumerWatch:
         response = parsed(reply, _Reply) or _Reply()
         if error := response.error:
             self._listened.has_own_errors = True
-            return _refused("CONSUMER.INFO", error), error.err_code not in _NOT_FOUND
+            return _reason_of_error("CONSUMER.INFO", error), error.err_code not in _NOT_FOUND
         state = parsed(reply, ConsumerState)
         is_clustered = self._listened.before.size > 1
         # a response does not prove a leader: a follower or the meta leader responds if the consumer has none
@@ -253,7 +265,10 @@ class _ConsumerWatch:
             self._watched.lacking = reason
 
     def _record_state(self, state: ConsumerState) -> None:
-        """Keep the newest state of the consumer, and forget the observations that it makes obsolete."""
+        """Keep the newest state of the consumer, and forget the observations about its pulls that no longer apply.
+
+        Also note if the consumer has as many waiting pulls as max_waiting allows.
+        """
         watched = self._watched
         earlier = self._watched.state
         if earlier is not None and earlier.config != state.config:
@@ -292,10 +307,7 @@ class _ConsumerWatch:
         self._watched.refused_reply = reply
 
     async def _finish(self) -> None:
-        """Unsubscribe, and record a refusal if the next message is larger than the max_bytes of all recent pulls.
-
-        ``_byte_limits`` has the max_bytes of each valid pull since the last delivery; 0 for a pull without one.
-        """
+        """End the watch: unsubscribe, read the consumer a last time, and judge the max_bytes of its last pulls."""
         was_subscribed = bool(self._subscription)
         await self._unsubscribe(None)
         if not was_subscribed:
@@ -306,6 +318,14 @@ class _ConsumerWatch:
             self._record_gap(state)
             return
         self._record_state(state)
+        await self._judge_byte_limits(state)
+
+    async def _judge_byte_limits(self, state: ConsumerState) -> None:
+        """Record a refusal if the consumer's next message is larger than the max_bytes of all recent pulls.
+
+        ``_byte_limits`` has the max_bytes of each valid pull since the last delivery; 0 for a pull without one. A pull
+        that still waits was not refused, so nothing is recorded then.
+        """
         all_had_max_bytes = bool(self._byte_limits) and min(self._byte_limits) > 0
         if state.num_waiting or not all_had_max_bytes:
             return
@@ -316,42 +336,42 @@ class _ConsumerWatch:
                 f"their max_bytes is {largest_max_bytes}, "
                 f"and the next message needs at least {next_message_bytes} bytes"
             )
-            refusal = PullRefusal(
-                "next message", reason, "Raise max_bytes in the client's fetch above the largest message"
-            )
-            self._record_refusal(refusal, len(self._byte_limits), self._last_reply_subject)
+            fix = "Raise max_bytes in the client's fetch above the largest message"
+            refusal = PullRefusal("next message", reason, fix)
+            self._record_refusal(refusal, pulls=len(self._byte_limits), reply=self._last_reply_subject)
 
     async def _min_size_of_next(self, state: ConsumerState) -> int:
-        """Return a lower bound for the size of the next message as max_bytes counts it. Its content is not kept.
+        """Return a lower bound for the bytes of the consumer's next message, as the max_bytes of a pull counts them.
 
-        max_bytes counts the reply subject for the acknowledgement too. That alone is the bound if the message cannot be
-        read. With several filters, the next message is the match with the lowest sequence.
+        That count includes the reply subject for the acknowledgement, which alone is the bound if the message cannot
+        be read. With several filters, the next message is the match with the lowest sequence. No content is kept.
         """
         config = state.config
         ack_bytes = _SHORTEST_ACK_BYTES + len(self._stream) + len(self._name)
-        subject = f"$JS.API.STREAM.MSG.GET.{self._stream}"
+        get_subject = f"$JS.API.STREAM.MSG.GET.{self._stream}"
         # last_per_subject skips messages, and headers_only omits their content
         delivers_as_stored = config.get("deliver_policy") != "last_per_subject" and not config.get("headers_only")
-        if not (delivers_as_stored and self._client.can_publish(subject)):
+        if not (delivers_as_stored and self._client.can_publish(get_subject)):
             return ack_bytes
-        sequences_and_sizes = []
+
         single_filter = config.get("filter_subject") or ">"
         filters = config.get("filter_subjects") or [single_filter]
         last_delivered = state.delivered.stream_seq if state.delivered else 0
+        size_by_sequence = {}
         for pattern in filters:
             body = {"seq": last_delivered + 1, "next_by_subj": pattern}
-            data = await _request(self._client, subject, msgspec.json.encode(body))
+            data = await _request(self._client, get_subject, msgspec.json.encode(body))
             reply = parsed(data, _Reply) or _Reply()
-            if reply.message is None:
+            message = reply.message
+            if message is None:
                 # the servers count this failed get among the API errors of the account
                 self._listened.has_own_errors = True
             else:
-                message = reply.message
-                sequences_and_sizes.append((message.seq, len(message.subject) + len(message.hdrs) + len(message.data)))
-        if not sequences_and_sizes:
+                size_by_sequence[message.seq] = len(message.subject) + len(message.hdrs) + len(message.data)
+        if not size_by_sequence:
             return ack_bytes
-        _, size_of_first = min(sequences_and_sizes)
-        return ack_bytes + size_of_first
+        next_sequence = min(size_by_sequence)
+        return ack_bytes + size_by_sequence[next_sequence]
 
 
 async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
@@ -362,7 +382,7 @@ async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:
     return reply.data
 
 
-def _refused(request: str, error: ApiError) -> Missing:
+def _reason_of_error(request: str, error: ApiError) -> Missing:
     """Turn an error of the JetStream API into the reason why pulls are not watched."""
     if error.err_code in _NOT_FOUND:
         # a subscription of the doctor would turn the clients' "no responders" into a timeout

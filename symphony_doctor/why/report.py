@@ -25,7 +25,7 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import LinkState, Note
 
 SCHEMA = "symphony-doctor/why/v1"
-_MARKS = {
+_SYMBOLS = {
     LinkState.PASSED: ("✓", "green"),
     LinkState.FAILED: ("✗", "bold red"),
     LinkState.NOT_SEEN: ("\N{EN DASH}", "dim"),
@@ -38,7 +38,10 @@ _MAX_QUOTATIONS = 2
 
 
 class Result(Struct, frozen=True):
-    """The findings of ``report`` are the root causes, the most certain first, and their related findings."""
+    """The answer of `why` with everything that its screen and its JSON show.
+
+    The findings of ``report`` are the root causes, the most certain first, and their related findings.
+    """
 
     complaint: Complaint
     answer: Answer
@@ -55,26 +58,30 @@ class Result(Struct, frozen=True):
 
 
 def to_document(result: Result) -> str:
-    """Return the answer as JSON. The findings have the form of those of `run`."""
+    """Return the answer of `why` as a JSON document. Its findings and its cluster have the same form as in `run`."""
     from symphony_doctor.reports.json_v1 import to_json, without_commands  # noqa: PLC0415 - start-up time
 
-    report = json.loads(to_json(result.report))
+    run_document = json.loads(to_json(result.report))
+    shared_fields = {key: run_document[key] for key in ("doctor", "generated_at", "cluster", "access", "problems")}
     links = []
     for link in result.answer.links:
         evidence = [{"node": note.node or None, "state": note.state, "text": note.text} for note in link.notes]
         links.append({"name": link.name, "state": link.state, "evidence": evidence})
-    _, command = result.next_step
+    # an old release is a hint only while no cause is proven
+    shows_old_release = result.old_release and not result.answer.failed
+    _, next_command = result.next_step
+
     document = {
         "schema": SCHEMA,
-        **{key: report[key] for key in ("doctor", "generated_at", "cluster", "access", "problems")},
+        **shared_fields,
         "request": asdict(result.complaint),
         "meaning": result.meaning,
         "links": links,
         "failed_link": result.answer.failed,
-        "findings": report["findings"],
+        "findings": run_document["findings"],
         "other_problems": result.other_problems,
-        "old_release": result.old_release if not result.answer.failed and result.old_release else None,
-        "next_command": shell_line(*command) if command else None,
+        "old_release": result.old_release if shows_old_release else None,
+        "next_command": shell_line(*next_command) if next_command else None,
     }
     return without_commands(json.dumps(document, indent=2)) + "\n"
 
@@ -92,26 +99,35 @@ def to_screen(result: Result, width: int, *, color: bool, verbose: bool) -> str:
 
 
 def _layouts(result: Result, width: int, *, verbose: bool) -> Iterator[tuple[ReportPage, ReportPage]]:
-    """Yield the links and the conclusion in ever shorter forms.
+    """Yield the two parts of the screen, the links and the conclusion, in ever shorter forms.
 
-    The settings go first, then the notes of the links, the further causes, the advisories, and last the next step.
-    If only that step can show the cause, the count of other problems goes instead.
+    The caller takes the first form that fits on one screen. Each form omits one more thing than the form before it.
     """
     conclusion = _conclusion(result, width, verbose=verbose)
+    # each link with its notes: first with its settings, then without
     for shows_settings in (True, False):
         links = ReportPage(width)
         for link in result.answer.links:
             _add_link(links, link, result.report, verbose=verbose, shows_settings=shows_settings)
         yield links, conclusion
+
+    # without the notes of the links
     yield _links_by_state(result, width, shows_events=True), conclusion
-    conclusion = _conclusion(result, width, verbose=False, is_short=True)
-    yield _links_by_state(result, width, shows_events=True), conclusion
-    links = _links_by_state(result, width, shows_events=False)
-    yield links, conclusion
+
+    # without the further causes and the manual steps
+    short_conclusion = _conclusion(result, width, verbose=False, is_short=True)
+    yield _links_by_state(result, width, shows_events=True), short_conclusion
+
+    # without the advisories and the warnings
+    link_names = _links_by_state(result, width, shows_events=False)
+    yield link_names, short_conclusion
+
+    # without the next step. If only that step can show the cause, without the count of other problems instead
     if result.answer.asks_to_listen:
-        yield links, _conclusion(replace(result, other_problems=0), width, verbose=False, is_short=True)
-        return
-    yield links, _conclusion(replace(result, next_step=("", ())), width, verbose=False, is_short=True)
+        shortest_result = replace(result, other_problems=0)
+    else:
+        shortest_result = replace(result, next_step=("", ()))
+    yield link_names, _conclusion(shortest_result, width, verbose=False, is_short=True)
 
 
 def _headline(complaint: Complaint, width: int) -> str:
@@ -126,15 +142,21 @@ def _headline(complaint: Complaint, width: int) -> str:
 
 
 def _links_by_state(result: Result, width: int, *, shows_events: bool) -> ReportPage:
-    """Return the short form of the links: one line of names for each state, and perhaps advisories and warnings."""
+    """Return the short form of the links: a line of link names for each state, and one for those with a possible cause.
+
+    With ``shows_events``, the advisories and the quoted warnings of the logs follow.
+    """
     page = ReportPage(width)
     links = result.answer.links
-    links_by_label = by_key((_label(link), link) for link in _judged(links))
-    for label, group in links_by_label.items():
-        names = ", ".join(link.name for link in group)
-        page.wrap([_mark_of_link(group[0]), (f" {label}: {names}", "")], indent=2, hanging=2)
-    if suspects := [link.name for link in links if link.has_cause and link.state is not LinkState.FAILED]:
-        page.wrap([_POSSIBLE_CAUSE, (f" possible cause: {', '.join(suspects)}", "")], indent=2, hanging=2)
+    links_by_state = by_key((_state_label(link), link) for link in _links_with_verdict(links))
+    for state_label, links_in_state in links_by_state.items():
+        symbol = _symbol_of_link(links_in_state[0])
+        names = ", ".join(link.name for link in links_in_state)
+        page.wrap([symbol, (f" {state_label}: {names}", "")], indent=2, hanging=2)
+
+    suspect_names = [link.name for link in links if link.has_cause and link.state is not LinkState.FAILED]
+    if suspect_names:
+        page.wrap([_POSSIBLE_CAUSE, (f" possible cause: {', '.join(suspect_names)}", "")], indent=2, hanging=2)
     for link in links:
         has_events = link.name == "advisories" or any(note.is_quotation for note in link.notes)
         if has_events and shows_events:
@@ -154,7 +176,7 @@ def embedded(screen: str, format_: str) -> str:
     return screen
 
 
-def _judged(links: tuple[Link, ...]) -> list[Link]:
+def _links_with_verdict(links: tuple[Link, ...]) -> list[Link]:
     """Return the links that have failed or have no cause. A link with only a possible cause has no verdict.
 
     Nor have the logs and the advisories, which are evidence about the other links.
@@ -163,7 +185,7 @@ def _judged(links: tuple[Link, ...]) -> list[Link]:
     return [link for link in links if link.state is LinkState.FAILED or link.name in without_cause]
 
 
-def _label(link: Link) -> str:
+def _state_label(link: Link) -> str:
     """Return the state of a link as the screen names it."""
     if link.state is LinkState.PASSED:
         return "ruled out"
@@ -182,10 +204,10 @@ class _Line(Struct, frozen=True):
 
 
 def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, shows_settings: bool) -> None:
-    """Add the notes of a link: all if ``verbose``, otherwise the first, and a few of its settings and quotations.
+    """Add to a page the lines of one link, each with a symbol for its state. The first has the link's name.
 
-    Equal notes of several nodes share a line. Unless ``verbose``, a line is cut to one row, or two for an advisory, a
-    quotation or a read.
+    Equal notes of several nodes share a line. With ``verbose``, all notes are shown in full. Otherwise only the first
+    (of advisories, the first few) and a few quotations and settings are shown, and long lines are cut.
     """
     is_advisories = link.name == "advisories"
     # the causes among the advisories repeat other notes
@@ -193,20 +215,29 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, sh
     nodes_by_line = by_key((_line_of(note), note.node) for note in notes)
     lines = list(nodes_by_line)
     if not verbose:
-        lines = _main_lines(lines, _MAX_ADVISORIES if is_advisories else 1, shows_settings=shows_settings)
+        max_notes = _MAX_ADVISORIES if is_advisories else 1
+        lines = _main_lines(lines, max_notes, shows_settings=shows_settings)
+
     for index, line in enumerate(lines):
+        is_first = index == 0
         text = one_line(_node_prefix(nodes_by_line[line], report) + line.text)
         if not verbose:
-            max_rows = 2 if is_advisories or line.is_quotation or link.name == "read" else 1
-            # the indent, the mark and the name of the link take 15 columns, and wrapping leaves some unused
-            text = cut(text, (page.width - 15) * max_rows - 10 * (max_rows - 1))
-        mark = _mark(line, link, stands_for_link=is_advisories or not verbose)
+            gets_two_rows = is_advisories or line.is_quotation or link.name == "read"
+            text = _cut_to_rows(text, page.width, rows=2 if gets_two_rows else 1)
         if line.is_quotation:
-            mark = ("!", "yellow")
-        elif index and line.is_listing:
-            mark = (" ", "")
-        heading = link.name if index == 0 else ""
-        page.wrap([mark, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
+            symbol = ("!", "yellow")
+        elif line.is_listing and not is_first:
+            symbol = (" ", "")
+        else:
+            symbol = _symbol_of_line(line, link, stands_for_link=is_advisories or not verbose)
+        heading = link.name if is_first else ""
+        page.wrap([symbol, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
+
+
+def _cut_to_rows(text: str, page_width: int, *, rows: int) -> str:
+    """Cut the text of a note so that it fits into some rows beside the name of its link."""
+    # the indent, the symbol and the name of the link take 15 columns, and each line break leaves up to 10 unused
+    return cut(text, (page_width - 15) * rows - 10 * (rows - 1))
 
 
 def _line_of(note: Note) -> _Line:
@@ -214,15 +245,18 @@ def _line_of(note: Note) -> _Line:
     return _Line(note.state, bool(note.cause), note.text, is_listing, note.is_quotation, note.is_unchecked)
 
 
-def _main_lines(lines: list[_Line], count: int, *, shows_settings: bool) -> list[_Line]:
-    """Return the first ``count`` lines of a link, followed by its first quotations and settings."""
+def _main_lines(lines: list[_Line], max_notes: int, *, shows_settings: bool) -> list[_Line]:
+    """Return the lines of a link that a short screen shows: its first notes, then its first quotations and settings."""
     quotations = [line for line in lines if line.is_quotation][:_MAX_QUOTATIONS]
     # a setting that is the cause is not listed again
     has_cause = lines[0].is_cause
-    listings = [line for line in lines if line.is_listing and shows_settings and not has_cause][:_MAX_OWNERS]
-    first = [line for line in lines if not (line.is_quotation or line.is_listing)][:count]
+    listings = []
+    if shows_settings and not has_cause:
+        listings = [line for line in lines if line.is_listing][:_MAX_OWNERS]
+    first_notes = [line for line in lines if not (line.is_quotation or line.is_listing)][:max_notes]
+    examined_notes = [line for line in first_notes if not line.is_unchecked]
     # that a link was not examined is worth a row only if it has no other
-    return [*(line for line in first if not line.is_unchecked), *quotations, *listings] or first[:1]
+    return [*examined_notes, *quotations, *listings] or first_notes[:1]
 
 
 def _node_prefix(node_names: list[str], report: Report) -> str:
@@ -235,24 +269,24 @@ def _node_prefix(node_names: list[str], report: Report) -> str:
     return f"{first_few(nodes, 3)}: "
 
 
-def _mark(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
+def _symbol_of_line(line: _Line, link: Link, *, stands_for_link: bool) -> Span:
     """Return the symbol and the style before a line: that of its state, or ``?`` for a possible cause.
 
     With ``stands_for_link``, a passed line gets the state of the whole link, whose worse notes may not be shown.
     """
     if line.state is not LinkState.PASSED:
-        return _MARKS[line.state]
+        return _SYMBOLS[line.state]
     if line.is_cause:
         return _POSSIBLE_CAUSE
-    return _mark_of_link(link) if stands_for_link or link.shows_no_fault else _MARKS[line.state]
+    return _symbol_of_link(link) if stands_for_link or link.shows_no_fault else _SYMBOLS[line.state]
 
 
-def _mark_of_link(link: Link) -> Span:
-    return _NO_FAULT_SEEN if link.shows_no_fault else _MARKS[link.state]
+def _symbol_of_link(link: Link) -> Span:
+    return _NO_FAULT_SEEN if link.shows_no_fault else _SYMBOLS[link.state]
 
 
 def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = False) -> ReportPage:
-    """Return the part of the screen below the links: the causes with their remedies, and the verdict.
+    """Return the part of the screen below the links: the causes with their remedies, further advice, and the verdict.
 
     ``verbose`` shows all causes in full; otherwise only the first, and the titles of the next two. ``is_short`` also
     drops those titles and the manual steps.
@@ -261,35 +295,45 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     report = result.report
     problems = problems_of(report, verbose=True)
     if problems:
-        first = problems[0]
-        shown = problems if verbose else (_with_first_repair(first, is_short=is_short),)
-        page.problems(shown, verbose=verbose)
+        shown_problems = problems if verbose else (_with_first_repair(problems[0], is_short=is_short),)
+        page.problems(shown_problems, verbose=verbose)
     page.blank()
-    if problems and report.next_reads_nodes and _gains_from_more_nodes(problems[0]):
+
+    should_read_nodes = problems and report.next_reads_nodes and _gains_from_more_nodes(problems[0])
+    if should_read_nodes:
         page.next_step(NextStep("Before a repair, read all nodes", shell_line(*report.next_command)))
     if not verbose and not is_short:
-        for other in problems[1:3]:
-            page.add((cut(f"Also (-v): {other.title}", page.width), ""))
+        for other_problem in problems[1:3]:
+            page.add((cut(f"Also (-v): {other_problem.title}", page.width), ""))
     if reasons := _reasons_to_run(result):
         # `run` needs the credentials of --as if they were the only access to the servers
-        run = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
-        page.wrap([(f"{run} {', and '.join(reasons)}.", "yellow")])
-    if result.answer.failed:
-        if result.answer.asks_to_listen:
-            _add_next_step(page, result)
-        page.wrap([(f"The first link that fails: {result.answer.failed}.", "bold red")])
-    else:
-        _add_hints(page, result)
-        page.wrap([(_open_verdict(result.answer, has_possible_cause=bool(problems)), "bold yellow")])
+        run_command = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
+        page.wrap([(f"{run_command} {', and '.join(reasons)}.", "yellow")])
+
+    _add_verdict(page, result, has_possible_cause=bool(problems))
     return page
+
+
+def _add_verdict(page: ReportPage, result: Result, *, has_possible_cause: bool) -> None:
+    """Add the last lines of the screen: the first link that fails, or else hints and the state of all links."""
+    failed_link = result.answer.failed
+    if not failed_link:
+        _add_hints(page, result)
+        page.wrap([(_open_verdict(result.answer, has_possible_cause=has_possible_cause), "bold yellow")])
+        return
+    if result.answer.asks_to_listen:
+        _add_next_step(page, result)
+    page.wrap([(f"The first link that fails: {failed_link}.", "bold red")])
 
 
 def _reasons_to_run(result: Result) -> list[str]:
     """Return what `run` would add: the repair of a possible cause, which `why` does not offer, and other problems."""
     reasons = []
-    first = next(iter(result.report.findings), None)
-    if first and not result.answer.failed and any(remedy.action for remedy in first.finding.remedies[:1]):
-        reasons.append(f"shows the repair of {first.code}")
+    if result.report.findings and not result.answer.failed:
+        possible_cause = result.report.findings[0]
+        remedies = possible_cause.finding.remedies
+        if remedies and remedies[0].action:
+            reasons.append(f"shows the repair of {possible_cause.code}")
     if result.other_problems:
         reasons.append(f"reports {plural(result.other_problems, 'other problem')}")
     return reasons
@@ -335,7 +379,7 @@ def _add_next_step(page: ReportPage, result: Result) -> None:
 def _open_verdict(answer: Answer, *, has_possible_cause: bool) -> str:
     """Return the last line of an answer in which no link fails. It lists the links by their state."""
     verdict = "The cause above is possible, but not proven." if has_possible_cause else "No cause found."
-    names_by_label = by_key((_label(link), link.name) for link in _judged(answer.links))
+    names_by_label = by_key((_state_label(link), link.name) for link in _links_with_verdict(answer.links))
     for label in ("ruled out", "no fault seen", "not seen"):
         if label in names_by_label:
             verdict += f" {capitalised(label)}: {', '.join(names_by_label[label])}."

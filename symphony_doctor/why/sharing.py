@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from difflib import SequenceMatcher
+from typing import NamedTuple
 
 from symphony_doctor.formats.nats.jwt import JwtError, decode
 from symphony_doctor.model.jetstream import Stream
@@ -16,6 +17,13 @@ from symphony_doctor.why.paths import Origin
 from symphony_doctor.why.responses import AccountState, Share
 
 _ACTIVATE = "Give the import a new activation token of the exporter (`nsc generate activation`), and push its account"
+
+
+class _ImportRefusal(NamedTuple):
+    """The reason why a server does not put an import into effect, and its remedy."""
+
+    detail: str
+    fix: str
 
 
 def imports_for(context: RequestContext, account: str, subject: str, kind: str = "") -> list[Share]:
@@ -48,31 +56,32 @@ def judge_imports(context: RequestContext, account: str, subject: str, kind: str
 def _judge_import(
     context: RequestContext, account: str, declared_import: Share, all_imports: tuple[Share, ...]
 ) -> Iterator[Note]:
-    """Yield for each server that has loaded an account whether one of its declared imports is in effect.
+    """Yield for each server that has loaded an account whether an import in the account's JWT is in effect there.
 
-    ``all_imports`` are all that the account's JWT declares.
+    If it is not, the causes follow from the most specific to the most general: a reason in the JWTs, the findings of
+    the check for broken imports, and the bare fact. ``all_imports`` are all that the account's JWT declares.
     """
     state_by_node = context.live.in_effect(account)
     if account_gaps := gaps(context.live.accounts[account].items()):
         yield from account_gaps
     elif not state_by_node:
         yield unseen("server has the account in use")
-    exporter = context.account_name(declared_import.account)
-    label = f"{declared_import.type} import of {declared_import.local} from {exporter}"
+
+    exporter_name = context.account_name(declared_import.account)
+    label = f"{declared_import.type} import of {declared_import.local} from {exporter_name}"
     title = f"The {label} is not in effect for {context.account_name(account)}"
     for node, state in state_by_node.items():
         if _is_in_effect(declared_import, state):
             yield Note(f"the {label} is in effect", node)
             continue
-        if reason := _refusal(context, account, declared_import):
-            detail, fix = reason
-            yield failed(title, fix, detail, node)
+        if refusal := _why_import_is_refused(context, account, declared_import):
+            yield failed(title, refusal.fix, refusal.detail, node)
         broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
         # the check AC011 describes only one broken import of an account, so with several it may be about another
         if len(broken_imports) == 1:
             yield from context.finding_notes("AC011", about=Complaint(account=account))
         yield from context.finding_notes("AC011", about=Complaint(account=declared_import.account), is_sure=False)
-        fix = f"Export this {declared_import.type} from {exporter}. Then push both accounts"
+        fix = f"Export this {declared_import.type} from {exporter_name}. Then push both accounts"
         yield failed(title, fix, node=node)
 
 
@@ -86,60 +95,89 @@ def _is_in_effect(declared: Share, state: AccountState) -> bool:
     return False
 
 
-def _refusal(context: RequestContext, importer: str, share: Share) -> tuple[str, str] | None:
-    """Return why no export admits an import, and the remedy; ``None`` if the JWTs show no reason.
+def _why_import_is_refused(context: RequestContext, importer: str, share: Share) -> _ImportRefusal | None:
+    """Return why no export admits ``share``, an import of account ``importer``; ``None`` if the JWTs show no reason.
 
-    The rules are those of nats-server (accounts.go, checkAuth).
+    The exporting account must exist and be valid, and have an export that covers the subject, has the same type, and
+    admits this importer. The rules are those of nats-server (accounts.go, checkAuth).
     """
-    name = context.account_name(share.account)
+    exporter_name = context.account_name(share.account)
     exporter = context.live.declared(share.account)
     if exporter is None:
-        is_unknown = context.cluster.accounts and context.cluster.account(share.account) is None
-        if not is_unknown:
+        is_proven_absent = context.cluster.accounts and context.cluster.account(share.account) is None
+        if not is_proven_absent:
             return None
         detail = f"The import has account = {cut_middle(share.account)}, and no node that was read has its JWT."
-        return detail, "Correct the account in the import, or push the JWT of the exporter"
+        return _ImportRefusal(detail, "Correct the account in the import, or push the JWT of the exporter")
+
     expires_at = context.live.claims[share.account].get("exp") or 0
     if 0 < expires_at <= context.cluster.observed_at:
-        return f"The JWT of account {name} has expired: its exp has passed.", f"Reissue and push the JWT of {name}"
-    covering = [export for export in exporter.exports if covers(export.subject, share.remote)]
-    fitting = [export for export in covering if export.type == share.type]
-    if fitting:
-        return _refusal_by_export(context, importer, share, fitting[0])
-    if covering:
-        detail = f"The import has type = {share.type}, and the export has type = {covering[0].type}."
-        return detail, "Give both the same type: service for requests, stream for messages without a reply"
-    subjects = sorted((export.subject for export in exporter.exports), key=lambda text: -similarity(text, share.remote))
-    offered = f"The nearest of its exports has subject = {subjects[0]}." if subjects else "Its JWT has no exports."
+        detail = f"The JWT of account {exporter_name} has expired: its exp has passed."
+        return _ImportRefusal(detail, f"Reissue and push the JWT of {exporter_name}")
+
+    covering_exports = [export for export in exporter.exports if covers(export.subject, share.remote)]
+    if not covering_exports:
+        return _refusal_without_export(share, exporter, exporter_name)
+    for export in covering_exports:
+        if export.type == share.type:
+            return _refusal_by_export(context, importer, share, export)
+    detail = f"The import has type = {share.type}, and the export has type = {covering_exports[0].type}."
+    return _ImportRefusal(detail, "Give both the same type: service for requests, stream for messages without a reply")
+
+
+def _refusal_without_export(share: Share, exporter: AccountState, exporter_name: str) -> _ImportRefusal:
+    """Return the reason that no export covers the subject of an import, with the most similar exported subject."""
+    if exporter.exports:
+        nearest_export = max(exporter.exports, key=lambda export: similarity(export.subject, share.remote))
+        exports_sentence = f"The nearest of its exports has subject = {nearest_export.subject}."
+    else:
+        exports_sentence = "Its JWT has no exports."
+    # old JWTs have the exporter's subject in ``to``
     field = "to" if share.remote != share.subject else "subject"
-    detail = f"The import has {field} = {share.remote} and account = {name}. No export there covers it. {offered}"
-    return detail, f"Correct the import, or export this {share.type} from {name}. Then push both accounts"
+    detail = (
+        f"The import has {field} = {share.remote} and account = {exporter_name}. "
+        f"No export there covers it. {exports_sentence}"
+    )
+    fix = f"Correct the import, or export this {share.type} from {exporter_name}. Then push both accounts"
+    return _ImportRefusal(detail, fix)
 
 
-def _refusal_by_export(context: RequestContext, importer: str, share: Share, export: Share) -> tuple[str, str] | None:
-    """Return why an export does not admit this importer, and the remedy."""
-    position = export.account_token_position
-    if position:
-        if share.remote.split(".")[position - 1 : position] == [importer]:
+def _refusal_by_export(context: RequestContext, importer: str, share: Share, export: Share) -> _ImportRefusal | None:
+    """Return why a matching export does not admit ``share``, an import that is not in effect; else ``None``.
+
+    An export can demand the importing account's key (``importer``) at a position in the subject, or an activation
+    token.
+    """
+    if position := export.account_token_position:
+        # the position counts from 1, and can lie beyond the subject's end
+        token_at_position = share.remote.split(".")[position - 1 : position]
+        if token_at_position == [importer]:
             return None
         detail = f"The export has account_token_position = {position}, and the import's subject lacks its key there."
-        return detail, "Put the key of the importing account at that place in the import's subject"
+        return _ImportRefusal(detail, "Put the key of the importing account at that place in the import's subject")
+
     if not export.token_req:
         return None
     if not share.token:
-        return "The export has token_req = true, and the import has no token.", _ACTIVATE
+        return _ImportRefusal("The export has token_req = true, and the import has no token.", _ACTIVATE)
     with suppress(JwtError):
         activation = decode(share.token, "activation")
-        revoked_until = [until for key, until in (export.revocations or {}).items() if key in {importer, "*"}]
-        if any((activation.issued_at or 0) <= until for until in revoked_until):
-            return "The revocations of the export include the token of this import.", _ACTIVATE
+        # a revocation applies to all tokens that were issued up to its time
+        revocation_times = [until for key, until in (export.revocations or {}).items() if key in {importer, "*"}]
+        if any((activation.issued_at or 0) <= until for until in revocation_times):
+            return _ImportRefusal("The revocations of the export include the token of this import.", _ACTIVATE)
         if 0 < (activation.expires_at or 0) <= context.cluster.observed_at:
-            return "The token of the import has expired.", _ACTIVATE
-    return "The export has token_req = true, and the server does not accept the token of the import.", _ACTIVATE
+            return _ImportRefusal("The token of the import has expired.", _ACTIVATE)
+    detail = "The export has token_req = true, and the server does not accept the token of the import."
+    return _ImportRefusal(detail, _ACTIVATE)
 
 
 def nearest_import(context: RequestContext, account: str, subject: str, kind: str) -> str:
-    """Describe the import of an account that comes closest to one of a subject and a ``kind`` that it lacks."""
+    """Return a sentence on the account's import that comes closest to a missing import of ``subject``.
+
+    ``kind`` is the type that is needed: ``service`` or ``stream``. The sentence names the fields in which a mistake can
+    be. It is empty if the account's JWT is unknown.
+    """
     declared = context.live.declared(account)
     if declared is None:
         return ""
@@ -147,21 +185,19 @@ def nearest_import(context: RequestContext, account: str, subject: str, kind: st
         return f"The JWT of account {context.account_name(account)} has no imports."
 
     def closeness(share: Share) -> tuple[bool, bool, float]:
-        is_matching = overlap(share.local, subject) or overlap(share.subject, subject)
-        return (
-            is_matching,
-            share.type == kind,
-            max(similarity(share.local, subject), similarity(share.subject, subject)),
-        )
+        matches_subject = overlap(share.local, subject) or overlap(share.subject, subject)
+        has_needed_type = share.type == kind
+        spelling_similarity = max(similarity(share.local, subject), similarity(share.subject, subject))
+        return matches_subject, has_needed_type, spelling_similarity
 
-    share = max(declared.imports, key=closeness)
-    fields = [f"type = {share.type}"] if share.type != kind else []
-    fields.append(f"subject = {share.subject}")
-    if share.to:
-        fields.append(f"to = {share.to}")
-    elif share.local_subject:
-        fields.append(f"local_subject = {share.local_subject}")
-    elif not overlap(share.subject, subject):
+    closest = max(declared.imports, key=closeness)
+    fields = [f"type = {closest.type}"] if closest.type != kind else []
+    fields.append(f"subject = {closest.subject}")
+    if closest.to:
+        fields.append(f"to = {closest.to}")
+    elif closest.local_subject:
+        fields.append(f"local_subject = {closest.local_subject}")
+    elif not overlap(closest.subject, subject):
         fields.append("no local_subject")
     return f"Of its imports, the nearest has {first_few(fields, 3)}."
 

@@ -36,24 +36,28 @@ class StoredInquiry:
         """the result of ``log_in`` by account key, so that each login is tried only once"""
 
     async def read(self, live: LiveEvidence, user: Client | None) -> None:
-        """Add to ``live`` the named key or object, and the contents of a stream that may refuse messages.
+        """Add to ``live`` the key or object that the complaint names, and the contents of its stream if that is full.
 
-        ``user`` is logged in to the account of the complaint.
+        The contents are also read if the account is nearly full, or if single subjects can refuse messages. ``user`` is
+        logged in to the account of the complaint; ``None`` if no login has succeeded.
         """
         complaint = self._complaint
         self._user = user
         if not (complaint.account and complaint.stream):
             return
-        refusals = [login.failure for login in live.logins.values() if login.failure]
-        if user is None and refusals:
-            self._own_clients[complaint.account] = refusals[0]  # so that no further login is tried
+        login_failures = [login.failure for login in live.logins.values() if login.failure]
+        if user is None and login_failures:
+            self._own_clients[complaint.account] = login_failures[0]  # so that no further login is tried
+
         stream = self._cluster.stream(complaint.account, complaint.stream)
         if complaint.entry and complaint.stream.startswith(("KV_", "OBJ_")):
             live.entry = await self._read_entry(stream)
+
         state = retention.led_state(stream)
         if state is None:
-            return
-        is_stream_full = reached_limit(state, known_error(complaint.error) or KnownError()) is not None
+            return  # no leader has reported the stream's size
+        error = known_error(complaint.error) or KnownError()
+        is_stream_full = reached_limit(state, error) is not None
         is_account_full = isinstance(live.usage, Seen) and is_nearly_full(live.usage.value)
         is_full = is_stream_full or is_account_full
         if is_full or limit_of_subjects(state):
@@ -89,8 +93,8 @@ class StoredInquiry:
     async def _open_reader(self, account: str, stream: str) -> StreamReader | Missing:
         """Return a reader for a stream, or the reason why no login to its account has succeeded.
 
-        The order: the user's login if it may read everything, the doctor's own if that may, and then the user's or else
-        the doctor's with limited permissions.
+        A login that may read everything is preferred: first the user's, then the doctor's own, which is tried once
+        for each account. If neither may, the user's login is used, or without one the doctor's.
         """
         user = self._user if account == self._complaint.account else None
         if user is not None and StreamReader(user, stream).can_read_all:

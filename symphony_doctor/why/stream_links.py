@@ -39,7 +39,10 @@ _MAX_JUDGED_CONSUMERS = 20
 
 
 def stream_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the stream exists, has a leader, and would store a message."""
+    """Yield notes on whether the request's stream exists, has a leader, and would store a message.
+
+    If the complaint names no stream, each stream of the account without a responding leader is a possible cause.
+    """
     complaint = context.complaint
     # a subject for which no stream was found is taken as a request without JetStream
     may_use_stream = complaint.stream or not complaint.subject
@@ -53,17 +56,18 @@ def stream_link(context: RequestContext) -> Iterator[Note]:
     if not complaint.subject:
         yield unseen("stream was named; use --bucket or --stream")
     for name in unanswered_streams(context):
-        yield _leaderless(context, name, is_sure=False)
+        yield _leaderless_stream_note(context, name, is_sure=False)
 
 
 def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
     """Yield whether the stream is leaderless or absent. If its leader responds, judge its messages and its writes."""
     stream = context.stream
+    # None unless the stream's leader has reported it
     state = retention.led_state(stream)
     if state is None and context.complaint.stream in unanswered_streams(context):
-        yield _leaderless(context, context.complaint.stream, is_sure=True)
+        yield _leaderless_stream_note(context, context.complaint.stream, is_sure=True)
     elif stream is None:
-        yield from _absent_stream(context)
+        yield from _judge_absent_stream(context)
     elif state is None:
         # the checks for a lost quorum and for a meta group without a leader
         yield from context.finding_notes("QU001", "JS006")
@@ -73,14 +77,16 @@ def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
             yield unseen(f"response from a leader of {stream.name}")
     else:
         yield Note(f"{stream.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
-        losses = list(memory_loss(context, stream, state))
-        yield from losses
+        loss_notes = list(memory_loss(context, stream, state))
+        yield from loss_notes
         yield from _judge_storing(context, stream, state)
-        if not state.last_sequence and context.complaint.consumer and not losses:
-            yield _never_written(context, stream, state)
+        # a stream in memory that has lost its messages has no sequence either
+        was_never_written = not state.last_sequence and not loss_notes
+        if was_never_written and context.complaint.consumer:
+            yield _never_written_note(context, stream, state)
 
 
-def _leaderless(context: RequestContext, stream_name: str, *, is_sure: bool) -> Note:
+def _leaderless_stream_note(context: RequestContext, stream_name: str, *, is_sure: bool) -> Note:
     """Return the fault of a stream that the meta leader lists without a response from its leader.
 
     With ``is_sure`` it fails the link; otherwise it is only a possible cause.
@@ -95,14 +101,15 @@ def _leaderless(context: RequestContext, stream_name: str, *, is_sure: bool) -> 
     return failed(f"Stream {stream_name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
 
-def _absent_stream(context: RequestContext) -> Iterator[Note]:
-    """Judge a named stream that the diagnosis has not seen. It fails only if the evidence proves its absence.
+def _judge_absent_stream(context: RequestContext) -> Iterator[Note]:
+    """Yield notes on a named stream that the diagnosis has not seen. It fails only if its absence is proven.
 
-    Even then it is a plain note if the error may have refused the creation of the stream: the absence is its result.
+    It is not proven if the stream exists in some account and none was named, if the meta leader lists the stream, or if
+    the list of the account's streams is incomplete.
     """
     complaint = context.complaint
-    namesakes = [stream for stream in context.cluster.streams if stream.name == complaint.stream]
-    other_accounts = first_few((context.account_name(stream.account) for stream in namesakes), 3)
+    streams_with_name = [stream for stream in context.cluster.streams if stream.name == complaint.stream]
+    other_accounts = first_few((context.account_name(stream.account) for stream in streams_with_name), 3)
     if other_accounts and not complaint.account:
         yield unseen(f"account was named, and this stream exists in {other_accounts}")
         return
@@ -110,27 +117,37 @@ def _absent_stream(context: RequestContext) -> Iterator[Note]:
     if complaint.stream in stream_names:
         yield unseen(f"response from the node that leads {complaint.stream}")
         return
-    # a lost quorum, a meta group without a leader, or a missing system bucket
+
+    # the checks for a lost quorum, a meta group without a leader, and a missing system bucket
     yield from context.finding_notes("QU001", "JS006", "JS005")
-    # streams that a server has deleted, or a store that is unused, not mounted or temporary
+    # the checks for streams that a server has deleted, and for a store that is unused, not mounted or temporary
     yield from context.finding_notes("DL006", "JS013", "JS020", "JS015", is_sure=False)
     if stream_gaps := gaps_in_streams(context):
         yield from stream_gaps
-        if similar := nearest(complaint.stream, stream_names, _TYPO_SIMILARITY):
-            yield unchecked(f"{complaint.stream} is not among the streams that were seen. {similar}")
-        return
+        if similar_names := nearest(complaint.stream, stream_names, _TYPO_SIMILARITY):
+            yield unchecked(f"{complaint.stream} is not among the streams that were seen. {similar_names}")
+    else:
+        yield _absent_stream_note(context, stream_names, other_accounts)
+
+
+def _absent_stream_note(context: RequestContext, stream_names: set[str], other_accounts: str) -> Note:
+    """Return the fault that the named stream does not exist, with the similar names among ``stream_names``.
+
+    ``other_accounts`` names the accounts that have a stream of that name. If the error may have refused the creation of
+    the stream, its absence is only a result, and the note names no cause.
+    """
+    complaint = context.complaint
     if complaint.account:
         title = f"Account {context.account_name()} has no {complaint.stream_words}"
     else:
         title = f"No account has a {complaint.stream_words}"
     detail = nearest(complaint.stream, stream_names, lead=MISSPELT)
     if _may_refuse_creation(context):
-        yield Note(f"{title}. {detail}")
-        return
+        return Note(f"{title}. {detail}")
     if other_accounts:
         detail = f"It exists in account {other_accounts}. {detail}"
     fix = f"Check the name and the account. If the stream is lost, {doctor_command('backup list')} shows its backups"
-    yield failed(title, fix, detail)
+    return failed(title, fix, detail)
 
 
 def _may_refuse_creation(context: RequestContext) -> bool:
@@ -154,7 +171,7 @@ def _judge_storing(context: RequestContext, stream: Stream, state: StreamState) 
     yield from _judge_traces(context, label)
 
 
-def _never_written(context: RequestContext, stream: Stream, state: StreamState) -> Note:
+def _never_written_note(context: RequestContext, stream: Stream, state: StreamState) -> Note:
     """Return the possible cause that a stream has never had a message for its consumer."""
     age = duration(context.cluster.observed_at - state.created_at)
     title = f"Stream {stream.name} has had no message since it was created {age} ago"
@@ -205,22 +222,26 @@ def _judge_traces(context: RequestContext, stream_label: str) -> Iterator[Note]:
 
 
 def consumer_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the consumer exists and delivers; without a name, each consumer of the stream."""
+    """Yield notes on whether the named consumer exists and delivers; without a name, on each consumer of the stream."""
     complaint = context.complaint
     evidence = consumers_of(context)
-    consumers = [consumer for consumer in items_of(evidence) if complaint.consumer in {"", consumer.name}]
-    yield from _consumer_findings(context, consumers)
-    stream_has_consumers = context.stream is not None and bool(items_of(evidence))
+    all_consumers = items_of(evidence)
+    judged_consumers = [consumer for consumer in all_consumers if complaint.consumer in {"", consumer.name}]
+    yield from _consumer_findings(context, judged_consumers)
+    stream_has_consumers = context.stream is not None and bool(all_consumers)
     if not complaint.consumer and not stream_has_consumers:
-        return
+        return  # nothing suggests that the request uses a consumer
+
+    # the reasons why the list of consumers may be incomplete
     consumer_gaps = gaps([("", evidence)])
-    if not consumers:
-        other_names = [consumer.name for consumer in items_of(evidence)]
-        yield from _absent_consumer(context, other_names, consumer_gaps)
+    if not judged_consumers:
+        other_names = [consumer.name for consumer in all_consumers]
+        yield from _judge_absent_consumer(context, other_names, consumer_gaps)
         return
-    for consumer in consumers[:_MAX_JUDGED_CONSUMERS]:
+    for consumer in judged_consumers[:_MAX_JUDGED_CONSUMERS]:
         yield from _judge_delivery(context, consumer)
     if not complaint.consumer:
+        # an incomplete list does not matter once the named consumer is in it
         yield from consumer_gaps
     if requested_consumers(context) is None:
         yield unchecked("the configuration and the waiting pulls were not read")
@@ -240,7 +261,9 @@ def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) 
     yield from context.link_notes("consumer", is_sure=is_sure)
 
 
-def _absent_consumer(context: RequestContext, other_names: list[str], consumer_gaps: list[Note]) -> Iterator[Note]:
+def _judge_absent_consumer(
+    context: RequestContext, other_names: list[str], consumer_gaps: list[Note]
+) -> Iterator[Note]:
     """Judge a named consumer that was not seen. It fails only if the list of consumers has no gaps.
 
     ``other_names`` are the consumers that were seen, and ``consumer_gaps`` the reasons why some may have been missed.

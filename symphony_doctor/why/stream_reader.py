@@ -132,7 +132,11 @@ class StreamReader:
         return _direct_revision(request, await self._request(request, body))
 
     async def read_directly(self, subject: str) -> Evidence[DirectRead]:
-        """Get the last message as client libraries do. A random replica responds, which only a trace can name."""
+        """Get the last message of a subject with a direct get, as client libraries do.
+
+        The result has the message's sequence (0 if there is none), and the server and the stream that responded. A
+        random replica responds, and the reply does not name its server, so the request is traced.
+        """
         request, body = self._direct_request(subject)
         reports: list[TraceReport] = []
 
@@ -171,7 +175,7 @@ class StreamReader:
             return reply
         response = parsed(reply.data, _ApiResponse) or _ApiResponse()
         if response.message is not None:
-            return Seen(_revision(response.message), request)
+            return Seen(_revision_of(response.message), request)
         if response.error is not None and response.error.err_code == NO_MESSAGE:
             return Seen(None, request)
         return self._refusal(request, reply)
@@ -217,7 +221,7 @@ def _direct_revision(request: str, reply: Message | Missing) -> Evidence[Revisio
             "time": headers["Nats-Time-Stamp"],
         }
         message = msgspec.convert(fields | {"hdrs": reply.headers, "data": reply.data}, _StoredMessage, strict=False)
-        return Seen(_revision(message), request)
+        return Seen(_revision_of(message), request)
     return _unexpected(request, reply)
 
 
@@ -235,23 +239,24 @@ def headers_in(block: bytes, *, prefer_last: bool = False) -> dict[str, str]:
     return headers
 
 
-def _revision(message: _StoredMessage) -> Revision:
+def _revision_of(message: _StoredMessage) -> Revision:
     """Return the metadata of a stored message, from its headers and, for an object, from its description."""
     headers = headers_in(message.hdrs)
     operation = _OPERATIONS.get(headers.get("KV-Operation", ""), Operation.WRITTEN)
     # the reason in a marker of the server overrides the operation of a client
     operation = _MARKER_REASONS.get(headers.get("Nats-Marker-Reason", ""), operation)
+
     description = None
     # a message on $O.STORE.M.NAME is the description of an object
     store_match = re.match(r"\$O\.([^.]+)\.M\.", message.subject)
     if store_match and operation is Operation.WRITTEN:
-        info = parsed(message.data, _ObjectInfo)
-        if info is not None and info.deleted:
+        object_info = parsed(message.data, _ObjectInfo)
+        if object_info is not None and object_info.deleted:
             operation = Operation.DELETED
-        elif info is not None:
-            description = _description(info, Bucket(f"OBJ_{store_match[1]}"))
-    # the header begins with "STREAM SEQUENCE", or with "STREAM:HASH SEQUENCE" for a stream of another account
-    source_match = re.match(r"([^\s:]+)\S* ([0-9]{1,20})\b", headers.get("Nats-Stream-Source", ""))
+        elif object_info is not None:
+            store_name = store_match[1]
+            description = _object_description(object_info, Bucket(f"OBJ_{store_name}"))
+
     return Revision(
         subject=message.subject,
         sequence=message.seq,
@@ -259,12 +264,22 @@ def _revision(message: _StoredMessage) -> Revision:
         size=len(message.data),
         operation=operation,
         ttl=ttl_seconds(headers.get("Nats-TTL", "")),
-        source=SourcePosition(stream=source_match[1], sequence=int(source_match[2])) if source_match else None,
+        source=_source_position(headers.get("Nats-Stream-Source", "")),
         description=description,
     )
 
 
-def _description(info: _ObjectInfo, store: Bucket) -> ObjectDescription | None:
+def _source_position(header: str) -> SourcePosition | None:
+    """Return the stream and the sequence in a Nats-Stream-Source header; ``None`` if the text is not such a header."""
+    # the header begins with "STREAM SEQUENCE", or with "STREAM:HASH SEQUENCE" for a stream of another account
+    match = re.match(r"([^\s:]+)\S* ([0-9]{1,20})\b", header)
+    if match is None:
+        return None
+    stream, sequence = match.groups()
+    return SourcePosition(stream=stream, sequence=int(sequence))
+
+
+def _object_description(info: _ObjectInfo, store: Bucket) -> ObjectDescription | None:
     """Return the description of an object, or of a link to another object or store.
 
     Return ``None`` if it has neither a valid link target nor a valid ``nuid``, the ID in the subject of its chunks.

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from symphony_doctor.formats.nats.jwt import Jwt
 from symphony_doctor.model.evidence import Seen
+from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.subjects import overlap, own_subjects
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.complaint import Complaint
@@ -41,36 +43,39 @@ from symphony_doctor.why.users import permissions_in, rights_of, user_in
 
 
 def import_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether the imports of the subject are in effect on each node; without a subject, all imports.
+    """Yield notes on whether the imports of the request's subject are in effect on each node.
 
-    A complaint with a stream and no subject needs no import. Each hop is judged: each account that the request reaches,
-    with the subject that it has there.
+    Each hop is judged: each account that the request reaches, with the subject that it has there. Without a subject,
+    all imports of the complaint's account are judged.
     """
     complaint = context.complaint
     hops = context.live.hops
     if complaint.stream and not complaint.subject:
-        return
-    if not complaint.account or not context.live.in_effect(complaint.account):
+        return  # a request to a stream of the own account needs no import
+    is_account_loaded = complaint.account and context.live.in_effect(complaint.account)
+    if not is_account_loaded:
         # no server shows the imports in effect, so use the check for broken imports, which may be about another subject
         yield from context.finding_notes("AC011", is_sure=not (complaint.subject or complaint.error))
     if hops and hops[0].subject != complaint.subject:
         yield Note(f"the account maps {complaint.subject} to {hops[0].subject}")
+
     path = [(hop.account, hop.subject) for hop in hops]
     if not path:
         path = [(complaint.account, complaint.subject or ">")]
     for account, subject in path:
         if not account:
-            continue
-        if notes := list(judge_imports(context, account, subject)):
-            yield from notes
+            continue  # the complaint names none, so its imports are unknown
+        if import_notes := list(judge_imports(context, account, subject)):
+            yield from import_notes
         elif account == complaint.account:
-            yield from _not_imported(context, complaint.subject)
+            yield from _judge_missing_import(context, complaint.subject)
 
 
-def _not_imported(context: RequestContext, subject: str) -> Iterator[Note]:
-    """Yield that the account has no import of a subject, after a fault if it imports it under another name.
+def _judge_missing_import(context: RequestContext, subject: str) -> Iterator[Note]:
+    """Yield a note that the complaint's account has no import of a subject, preceded by the mistakes that explain it.
 
-    That fault is certain unless the subject may have a subscriber.
+    The account may import the subject under another local name; that fault is certain if the subject has no
+    subscriber. Or another account may export the subject, and the import was forgotten.
     """
     account_name = context.account_name()
     declared = context.live.declared(context.complaint.account) or AccountState()
@@ -103,21 +108,24 @@ def _unused_exports(context: RequestContext, subject: str) -> Iterator[Note]:
 
 
 def subscriber_link(context: RequestContext) -> Iterator[Note]:
-    """Judge whether a client or a stream receives the subject."""
+    """Yield notes on whether a client or a stream receives the request's subject.
+
+    A mirror or a stream with sources stores subjects without subscribing to them, so this link does not apply to it.
+    """
     complaint = context.complaint
     stream = context.stream
     if not complaint.subject:
         if not complaint.stream:
             yield unseen("subject was named; use --subject")
         return
-    if complaint.stream and not complaint.subject.startswith("$JS."):
-        # a mirror or a stream with sources stores subjects without subscribing to them, so this link does not apply. A
-        # stream that was not seen may be of that kind
-        if stream is None:
-            if stream_gaps := gaps_in_streams(context):
-                yield from stream_gaps
-                return
-        elif stream.config.mirror or stream.config.sources:
+
+    is_subject_of_stream = complaint.stream and not complaint.subject.startswith("$JS.")
+    if is_subject_of_stream:
+        if stream is not None and (stream.config.mirror or stream.config.sources):
+            return
+        if stream is None and (stream_gaps := gaps_in_streams(context)):
+            # the stream may exist unseen, and be a mirror or have sources
+            yield from stream_gaps
             return
     if complaint.stream:
         # the check for a stream that acknowledges the requests of a service
@@ -126,35 +134,38 @@ def subscriber_link(context: RequestContext) -> Iterator[Note]:
 
 
 def _judge_receivers(context: RequestContext) -> Iterator[Note]:
-    """Yield the receivers of the subject according to subscriptions and traces, or the lack of any.
+    """Yield the clients and streams that receive the request's subject, or the lack of any.
 
     There are two kinds of evidence: the servers' lists of subscriptions, and a message that was traced from each node.
-    Faults and listed receivers come first, then incomplete evidence, then the conclusion.
+    A trace is conclusive only if the message has a single hop: it stays in one account, under one subject.
     """
     live = context.live
     subscription_gaps = _subscription_gaps(context)
-    receiver_notes = list(_all_receivers(context))
-    trace_by_node = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
-    delivering_nodes = {node for node, events in trace_by_node.items() if _reaches_receiver(events)}
-    # a trace is conclusive only if the message stays in one account, under one subject
+    listed_receivers = list(_all_receivers(context))
     is_single_hop = len(live.hops) == 1
-    yield from _undelivered(context, trace_by_node, delivering_nodes if is_single_hop else set())
-    yield from receiver_notes
-    if receiver_notes and not subscription_gaps and not is_single_hop:
+    trace_by_node = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
+    are_traces_complete = bool(trace_by_node) and len(trace_by_node) == len(live.traces)
+    delivering_nodes = {node for node, events in trace_by_node.items() if _reaches_receiver(events)}
+    conclusive_nodes = delivering_nodes if is_single_hop else set()
+
+    # the faults and the listed receivers
+    yield from _judge_undelivered_traces(context, trace_by_node, conclusive_nodes)
+    yield from listed_receivers
+    if listed_receivers and not subscription_gaps and not is_single_hop:
         # one destination of a mapping or an import can lack a subscriber although another has one
         yield from _unserved_hops(context)
 
-    are_traces_complete = bool(trace_by_node) and len(trace_by_node) == len(live.traces)
+    # the incomplete evidence. A trace that was delivered makes up for incomplete lists
     if trace_by_node and not are_traces_complete:
         yield from unchecked_gaps(live.traces.items())
-    if receiver_notes and not delivering_nodes:
+    if listed_receivers and not delivering_nodes:
         for gap in subscription_gaps:
             yield unchecked(gap.text, gap.node)
 
-    if delivering_nodes and is_single_hop:
-        for node in sorted(delivering_nodes):
-            yield Note("a traced message reaches a receiver", node)
-    elif not receiver_notes:
+    # the conclusion
+    for node in sorted(conclusive_nodes):
+        yield Note("a traced message reaches a receiver", node)
+    if not conclusive_nodes and not listed_receivers:
         yield from _no_receiver(context, subscription_gaps, is_traced=are_traces_complete and is_single_hop)
 
 
@@ -185,7 +196,7 @@ def _all_receivers(context: RequestContext) -> Iterator[Note]:
     if not context.live.hops:
         for stream in Complaint(account=complaint.account, subject=complaint.subject).streams(context.cluster):
             yield Note(f"stream {stream.name} has this subject")
-    yield from _importers(context)
+    yield from _stream_export_notes(context)
 
 
 def _reaches_receiver(trace: list[Event]) -> bool:
@@ -201,7 +212,7 @@ def _unserved_hops(context: RequestContext) -> Iterator[Note]:
     for hop in context.live.hops:
         may_be_served = subscriptions_in(hop.subscriptions) or "*" in hop.subject
         if context.live.in_effect(hop.account) and not may_be_served:
-            yield _unserved(context, hop, is_sure=False)
+            yield _no_subscriber_note(context, hop, is_sure=False)
 
 
 def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_traced: bool) -> Iterator[Note]:
@@ -217,7 +228,7 @@ def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_t
     elif unanswered := unanswered_streams(context):
         yield unseen(f"response from {first_few(unanswered, 3)}, which may take the subject")
     else:
-        yield _unserved(context, context.live.hops[-1], is_sure=True)
+        yield _no_subscriber_note(context, context.live.hops[-1], is_sure=True)
 
 
 def can_leave_cluster(context: RequestContext, account: str) -> bool:
@@ -227,10 +238,13 @@ def can_leave_cluster(context: RequestContext, account: str) -> bool:
     return any(isinstance(node.server, Seen) and node.server.value.gateways for node in context.cluster.nodes)
 
 
-def _undelivered(context: RequestContext, traces: dict[str, list[Event]], delivering_nodes: set[str]) -> Iterator[Note]:
-    """Yield the traced messages that did not arrive. ``delivering_nodes`` are the nodes through which one did.
+def _judge_undelivered_traces(
+    context: RequestContext, traces: dict[str, list[Event]], delivering_nodes: set[str]
+) -> Iterator[Note]:
+    """Yield a cause for each traced message that a server withheld from a client, or that reached no receiver.
 
-    ``traces`` has the steps of a message by the node through which it was sent. A node fails only if another delivers.
+    ``traces`` has the steps of a message by the node through which it was sent. ``delivering_nodes`` are the nodes
+    through which one arrived. A node fails only if another delivers, because that proves that a subscriber exists.
     """
     for node, events in traces.items():
         for event in events:
@@ -266,11 +280,12 @@ def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
 
 
 def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
-    """Yield the clients that subscribe to the subject of a hop, or a note that the servers themselves do.
+    """Yield a note for each client that subscribes to the subject of a hop, with any sign that it does not reply.
 
-    A hop is a subject in one account. If no account was named, it has the clients and subscriptions of all accounts.
+    A hop is a subject in one account that the request reaches. If no account was named, it has the clients and the
+    subscriptions of all accounts. Last, yield whether the servers themselves respond, or which accounts subscribe.
     """
-    place = _account_suffix(context, hop)
+    account_suffix = _account_suffix(context, hop)
     # a node and a client ID identify a connection
     peer_by_connection = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
     subscription_by_connection = {
@@ -282,24 +297,30 @@ def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
         elif hop.account:
             subscription = Subscription(hop.subject)  # with an account, the servers have listed only subscribers
         else:
-            continue
+            continue  # without an account, they have listed all clients
         queue = f" in queue group {subscription.qgroup}" if subscription.qgroup else ""
-        yield Note(f"{peer.label}{place} subscribes to {subscription.subject}{queue}", node)
+        yield Note(f"{peer.label}{account_suffix} subscribes to {subscription.subject}{queue}", node)
         yield from _reply_faults(context, hop, peer, subscription)
 
-    served_subjects = {subscription.subject for subscription in subscription_by_connection.values()}
-    # an import is a subscription of the server too, but it only forwards
-    for state in context.live.in_effect(hop.account).values():
-        served_subjects -= {share.local for share in state.imports}
-    if not peer_by_connection and hop.subject.startswith("$") and served_subjects:
+    subscriptions = list(subscription_by_connection.values())
+    if not peer_by_connection and _is_served_by_servers(context, hop, subscriptions):
         yield Note("the servers respond to it")
-    elif not hop.account and subscription_by_connection:
-        accounts = {context.account_name(subscription.account) for subscription in subscription_by_connection.values()}
+    elif not hop.account and subscriptions:
+        accounts = {context.account_name(subscription.account) for subscription in subscriptions}
         yield unseen(f"account was named; it has subscriptions only in {first_few(sorted(accounts), 3)}")
 
 
+def _is_served_by_servers(context: RequestContext, hop: Hop, subscriptions: list[Subscription]) -> bool:
+    """Tell whether a hop without clients has a ``$`` subject, and one of its subscriptions is not just an import."""
+    served_subjects = {subscription.subject for subscription in subscriptions}
+    # an import is a subscription of the server too, but it only forwards
+    for state in context.live.in_effect(hop.account).values():
+        served_subjects -= {share.local for share in state.imports}
+    return hop.subject.startswith("$") and bool(served_subjects)
+
+
 def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: Subscription) -> Iterator[Note]:
-    """Yield the signs that ``peer``, a subscriber in the account of ``hop``, does not respond.
+    """Yield a possible cause if ``peer``, a subscriber in the account of ``hop``, seems not to reply.
 
     It may lack the permission to reply, or have received messages and sent none. That matters only for a request to a
     service, which is assumed if the complaint has an error and no stream.
@@ -307,21 +328,18 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
     if context.complaint.stream or not context.complaint.error:
         return
     is_imported = hop.account != context.complaint.account
-    user = user_in(peer.jwt)
-    claims = context.live.claims.get(hop.account, {})
-    rights = rights_of(user, claims) if user else {}
-    permissions = permissions_in(rights)
+    # a request that passes an import gets a reply subject of the server
     reply_prefix = "_R_" if is_imported else "_INBOX"
-    # the claim "resp" allows replies regardless of the publish permissions
-    reply = f"{reply_prefix}.x.x"
-    if user and permissions and rights.get("resp") is None and not permissions.publish.permits(reply):
+    sample_reply_subject = f"{reply_prefix}.x.x"
+    user = user_in(peer.jwt)
+    # a server counts from its own side: ``in_msgs`` are those that the client has sent
+    has_only_received = subscription.msgs and not peer.in_msgs
+
+    if user and _is_reply_denied(context, hop.account, user, sample_reply_subject):
+        title = f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>"
         fix = "Allow responses in the permissions of its user (`nsc edit user --allow-pub-response`)"
-        yield possible(
-            f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>",
-            fix,
-            denying_setting(context, user, "publish", reply),
-        )
-    elif subscription.msgs and not peer.in_msgs:
+        yield possible(title, fix, denying_setting(context, user, "publish", sample_reply_subject))
+    elif has_only_received:
         detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
         if not is_imported and not gaps_in_streams(context):
             detail += " No stream takes this subject, so a JetStream publish gets no response either."
@@ -329,58 +347,70 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
         yield possible(f"The subscriber {peer.label} does not reply", fix, detail)
 
 
-def _importers(context: RequestContext) -> list[Note]:
-    """Return a note if a stream export covers the subject. Its subscribers are in other accounts, and not seen."""
-    declared = context.live.declared(context.complaint.account)
+def _is_reply_denied(context: RequestContext, account: str, user: Jwt, reply_subject: str) -> bool:
+    """Tell whether a user of an account is known to lack the permission to publish to a reply subject."""
+    rights = rights_of(user, context.live.claims.get(account, {}))
+    permissions = permissions_in(rights)
+    # the claim "resp" allows replies regardless of the publish permissions
+    may_always_reply = rights.get("resp") is not None
+    return permissions is not None and not may_always_reply and not permissions.publish.permits(reply_subject)
+
+
+def _stream_export_notes(context: RequestContext) -> list[Note]:
+    """Return one note if the account exports the request's subject as a stream; otherwise an empty list.
+
+    The subscribers of such an export are in other accounts, and were not seen. If the client seems to wait for a
+    reply, the export is a possible cause, because it carries no replies.
+    """
+    declared = context.live.declared(context.complaint.account) or AccountState()
     subject = context.complaint.subject
-    is_exported = declared and any(
-        export.type == "stream" and overlap(export.subject, subject) for export in declared.exports
-    )
-    if not is_exported:
+    if not any(export.type == "stream" and overlap(export.subject, subject) for export in declared.exports):
         return []
     # a transient error such as a timeout, without a stream, suggests a request that waits for a reply
     if context.error.is_transient and not context.stream:
+        title = f"{subject} leaves {context.account_name()} through a stream export, which carries no replies"
         fix = "For requests, export it as a service from the account that responds, and import it here"
-        return [
-            possible(
-                f"{subject} leaves {context.account_name()} through a stream export, which carries no replies", fix
-            )
-        ]
+        return [possible(title, fix)]
     return [unseen("importing account was named for this stream export; ask again with its --account")]
 
 
-def _unserved(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
-    """Return the fault that nothing subscribes to the subject of a hop, with the likeliest mistake.
+def _no_subscriber_note(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
+    """Return the fault that nothing subscribes to a subject that the request reaches (``hop``), and the likely mistake.
 
-    A wrong kind of import, domain or account always fails the link. Otherwise ``is_sure`` decides.
+    Three mistakes always fail the link: an import of the wrong type, an unknown JetStream domain, and a subscriber
+    in another account. Otherwise similar subjects are suggested, and ``is_sure`` decides.
     """
     complaint = context.complaint
     place = f" in account {context.account_name(hop.account)}" if hop.account else ""
     title = f"No client or stream subscribes to {hop.subject}{place}"
+
     stream_imports = _matching_imports(context.live, complaint.account, complaint.subject, "stream")
-    # a single hop means that no service import forwards the request
-    if stream_imports and len(context.live.hops) == 1:
+    # a service import would have added a second hop
+    has_only_stream_import = stream_imports and len(context.live.hops) == 1
+    if has_only_stream_import:
         exporter = context.account_name(stream_imports[0].account)
         detail = f"Its import has type = stream, which only carries messages from {exporter} to here."
         return failed(title, "Start the subscriber. For requests, export and import a service instead", detail)
-    # the API of a JetStream domain: $JS.DOMAIN.API
-    if re.match(r"\$JS\.[^.]+\.API\.", hop.subject):
+
+    is_api_of_domain = re.match(r"\$JS\.[^.]+\.API\.", hop.subject)
+    if is_api_of_domain:
         return failed(title, DOMAIN_FIX)
-    is_in_own_account = hop.account == complaint.account
-    sentences = [_way_to(context, hop)]
-    if accounts := first_few(_other_subscribing_accounts(context), 3):
-        sentences.append(f"It has a subscriber in account {accounts}, and no import leads there.")
+
+    sentences = [_describe_way_to(context, hop)]
+    if other_accounts := first_few(_other_subscribing_accounts(context), 3):
+        sentences.append(f"It has a subscriber in account {other_accounts}, and no import leads there.")
         sentences.append(nearest_import(context, complaint.account, hop.subject, "service"))
         fix = "Connect with a user of that account, or export the subject there and import it here"
         return failed(title, fix, " ".join(filter(None, sentences)))
+
     sentences.append(nearest(hop.subject, _served_subjects(context, hop), min_similarity=0.4))
-    if is_in_own_account and not complaint.stream:
+    if hop.account == complaint.account and not complaint.stream:
         sentences += _nearest_settings(context, hop.subject)
     fix = "Correct the subject, start the service that responds, or add the subject to a stream"
     return failed(title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
 
 
-def _way_to(context: RequestContext, hop: Hop) -> str:
+def _describe_way_to(context: RequestContext, hop: Hop) -> str:
     """Describe the import or the mapping through which the client's subject has become that of a hop."""
     complaint = context.complaint
     if hop.account != complaint.account:
@@ -391,23 +421,36 @@ def _way_to(context: RequestContext, hop: Hop) -> str:
 
 
 def _nearest_settings(context: RequestContext, subject: str) -> Iterator[str]:
-    """Yield the import, the mapping and the stream of the account that come closest to a subject without a receiver."""
+    """Yield sentences on the account's import, mapping and stream that come closest to a subject without a receiver."""
     account = context.complaint.account
     declared = context.live.declared(account) or AccountState()
-    if not declared.imports or any(not share.subject.startswith("$") for share in declared.imports):
+    imports_only_apis = declared.imports and all(share.subject.startswith("$") for share in declared.imports)
+    if not imports_only_apis:
         yield nearest_import(context, account, subject, "service")
-    if declared.mappings and subject == context.complaint.subject:
+    is_unmapped = subject == context.complaint.subject
+    if declared.mappings and is_unmapped:
         yield nearest(subject, declared.mappings, lead="None of its mappings matches. The nearest is that of")
-    streams = [
-        stream for stream in context.cluster.streams if stream.account == account and own_subjects(stream.config)
-    ]
-    streams = [stream for stream in streams if not stream.name.startswith(("KV_", "OBJ_"))]
-    # a timeout or "no responders" can be of a service, so a stream is named only if the error is that of a publish
-    if streams and re.search("(?i)stream", context.complaint.error):
-        stream = max(
-            streams, key=lambda stream: similarity(" ".join((stream.name, *own_subjects(stream.config))), subject)
-        )
+
+    # a timeout or "no responders" can be of a service, so a stream is named only if the error mentions one
+    if not re.search("(?i)stream", context.complaint.error):
+        return
+    if stream := _nearest_stream(context, subject):
         yield f"The nearest stream, {stream.name}, has subjects = {first_few(own_subjects(stream.config), 2)}."
+
+
+def _nearest_stream(context: RequestContext, subject: str) -> Stream | None:
+    """Return the account's stream whose name and subjects most resemble a subject. Buckets do not count."""
+    candidates = []
+    for stream in context.cluster.streams:
+        is_bucket = stream.name.startswith(("KV_", "OBJ_"))
+        if stream.account == context.complaint.account and own_subjects(stream.config) and not is_bucket:
+            candidates.append(stream)
+
+    def resemblance(stream: Stream) -> float:
+        name_and_subjects = " ".join((stream.name, *own_subjects(stream.config)))
+        return similarity(name_and_subjects, subject)
+
+    return max(candidates, key=resemblance, default=None)
 
 
 def _matching_imports(live: LiveEvidence, account: str, subject: str, kind: str) -> list[Share]:

@@ -144,33 +144,51 @@ def _invalid_subjects(rights: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> Iterator[Refusal]:
-    """Yield a reason if a user's JWT has an unknown issuer, is revoked, or has expired."""
+    """Yield the reasons for a refused login that lie in the issuer or the validity of a user's JWT.
+
+    The JWT can name another account than the one whose key has signed it. It can also have an unknown issuer, be
+    revoked, or have expired.
+    """
     token = token_of(user)
-    account = cluster.account(token.account or "")
-    # without issuer_account, the signing key is mistaken for the account, so look for the account that has this key
-    signers = [signer for signer in cluster.accounts if user.issuer in {signer.key, *signer.token.signing_keys}]
-    if signers and signers[0] is not account and user.issuer_account:
-        title = f"The JWT of user {user_name} has an issuer_account that has not signed it"
-        setting = f"Its iss is a key of account {signers[0].name}."
-        yield Refusal(
-            title, "Reissue it with a key of the right account, and with that account as issuer_account", setting
-        )
-    elif signers and account is None:
-        title = f"A signing key signed user {user_name}, but its JWT lacks issuer_account"
-        yield Refusal(title, f"Set it to {signers[0].key}")
+    # without issuer_account, the signing key is mistaken for the account, and no such account is found
+    named_account = cluster.account(token.account or "")
+    signing_account = _account_with_key(cluster, user.issuer)
+    names_other_account = bool(user.issuer_account) and named_account is not signing_account
+    names_wrong_account = names_other_account or named_account is None
+    if signing_account is not None and names_wrong_account:
+        yield _wrong_account_refusal(user, user_name, signing_account)
+
     is_expired = user.expires_at is not None and user.expires_at <= now
     # without the JWTs of the accounts, only an expiry can be proven
     fault = login_fault(cluster, token, now) if cluster.accounts or is_expired else None
     if not fault:
         return
-    before_name, after_name, fix = fault
+    title_start, title_end, fix = fault
     setting = ""
-    if account is not None and account.token.has_revoked(token):
-        setting = f"The revocations in the JWT of account {account.name} include this user."
-    elif not signers and not is_expired:
+    if named_account is not None and named_account.token.has_revoked(token):
+        setting = f"The revocations in the JWT of account {named_account.name} include this user."
+    elif signing_account is None and not is_expired:
         fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
-        setting = f"The iss of the user's JWT is {cut_middle(user.issuer)}. {_keys_of(account, user)}"
-    yield Refusal(f"{before_name}{user_name}{after_name}", fix, setting)
+        setting = f"The iss of the user's JWT is {cut_middle(user.issuer)}. {_keys_of(named_account, user)}"
+    yield Refusal(f"{title_start}{user_name}{title_end}", fix, setting)
+
+
+def _account_with_key(cluster: Cluster, key: str) -> Account | None:
+    """Return the first account that has a key as its own or as a signing key."""
+    for account in cluster.accounts:
+        if key in {account.key, *account.token.signing_keys}:
+            return account
+    return None
+
+
+def _wrong_account_refusal(user: Jwt, user_name: str, signing_account: Account) -> Refusal:
+    """Return the reason that a user's issuer_account is wrong or absent, although a key of an account signed it."""
+    if not user.issuer_account:
+        title = f"A signing key signed user {user_name}, but its JWT lacks issuer_account"
+        return Refusal(title, f"Set it to {signing_account.key}")
+    title = f"The JWT of user {user_name} has an issuer_account that has not signed it"
+    fix = "Reissue it with a key of the right account, and with that account as issuer_account"
+    return Refusal(title, fix, f"Its iss is a key of account {signing_account.name}.")
 
 
 def _keys_of(account: Account | None, user: Jwt) -> str:
@@ -184,22 +202,35 @@ def _keys_of(account: Account | None, user: Jwt) -> str:
 
 
 def _signing_faults(cluster: Cluster, user: Jwt, user_name: str) -> Iterator[Refusal]:
-    """Yield a reason if the key that signed a user may not sign such a JWT."""
+    """Yield a reason if the key that signed a user may not sign such a JWT.
+
+    A scoped signing key may sign only users without their own permissions and limits. An account's own key may sign
+    no user if the operator requires signing keys.
+    """
     token = token_of(user)
     account = cluster.account(token.account or "")
-    claims = claims_of(user).get("nats") or {}
     is_scoped = account is not None and user.issuer in account.token.scoped_keys
-    forbidden = []
+    forbidden_claims = _claims_forbidden_by_scope(user)
+    if is_scoped and forbidden_claims:
+        title = f"User {user_name} has permissions or limits, which its scoped signing key forbids"
+        claim_names = first_few(forbidden_claims, 4)
+        setting = f"The account's signing_keys have a template for it, and the user has {claim_names}."
+        yield Refusal(title, "Reissue it without them", setting)
+
+    is_signed_by_account_key = user.issuer == token.account
+    if is_signed_by_account_key and any(operator.strict_signing for operator in operators_of(cluster)):
+        title = f"The account key signed user {user_name}; the operator requires signing keys"
+        yield Refusal(title, "Reissue it with a signing key")
+
+
+def _claims_forbidden_by_scope(user: Jwt) -> list[str]:
+    """Return the names of the permissions and limits in a user's JWT, such as ``pub.allow`` or ``payload``."""
+    claims = claims_of(user).get("nats") or {}
+    names = []
     for claim in _CLAIMS_OF_SCOPE:
         value = claims.get(claim)
         if isinstance(value, dict):
-            forbidden += [f"{claim}.{key}" for key in ("allow", "deny", "max", "ttl") if key in value]
+            names += [f"{claim}.{key}" for key in ("allow", "deny", "max", "ttl") if key in value]
         elif value:
-            forbidden.append(claim)
-    if is_scoped and forbidden:
-        title = f"User {user_name} has permissions or limits, which its scoped signing key forbids"
-        setting = f"The account's signing_keys have a template for it, and the user has {first_few(forbidden, 4)}."
-        yield Refusal(title, "Reissue it without them", setting)
-    if user.issuer == token.account and any(operator.strict_signing for operator in operators_of(cluster)):
-        title = f"The account key signed user {user_name}; the operator requires signing keys"
-        yield Refusal(title, "Reissue it with a signing key")
+            names.append(claim)
+    return names

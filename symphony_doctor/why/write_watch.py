@@ -73,10 +73,15 @@ class WriteWatch:
         self._is_stopped = False
 
     async def run(self, started: asyncio.Event) -> None:
-        """Check the stream at intervals until ``stop``. ``started`` is set after the first check or a failure."""
+        """Watch the writes until ``stop`` is called or enough were seen, and renew the subscriptions at intervals.
+
+        ``started`` is set after the first renewal or a failure. At the end, each write gets the response that was seen
+        on its reply subject.
+        """
         try:
             while not self._is_stopped and len(self._listened.writes) < _MAX_WRITES:
-                if not await self._check():
+                can_watch = await self._renew_subscriptions()
+                if not can_watch:
                     break
                 started.set()
                 with suppress(TimeoutError):
@@ -87,8 +92,8 @@ class WriteWatch:
             self._listened.writes_lacking = error.failure
         finally:
             started.set()
-            for reply, write in self._writes.items():
-                write.response = self._responses.get(reply, "")
+            for reply_subject, write in self._writes.items():
+                write.response = self._responses.get(reply_subject, "")
 
     def notice(self, advisory: Event) -> None:
         """Check at once after the first consumer was created, or the stream has changed."""
@@ -104,21 +109,27 @@ class WriteWatch:
         self._is_stopped = True
         self._wake.set()
 
-    async def _check(self) -> bool:
-        """Subscribe to those subjects that are safe now. Return false if the stream's leader does not respond."""
+    async def _renew_subscriptions(self) -> bool:
+        """Subscribe to exactly those subjects that can be watched without an effect on clients.
+
+        The stream's subjects are safe while its leader responds. The inboxes, which get the responses, are safe only
+        while the account has no consumer. Return false if the leader does not respond, or no subject may be watched.
+        """
         if self._may_have_consumers:
+            # leave the inboxes before the next request, which can take a while
             await self._subscribe_only([subject for subject in self._subscriptions if subject != INBOXES])
+
         info = await self._ask(f"$JS.API.STREAM.INFO.{self._complaint.stream}", Replicated)
-        if info is None or not info.config or (self._listened.before.size > 1 and not info.cluster.leader):
+        is_clustered = self._listened.before.size > 1
+        if info is None or not info.config or (is_clustered and not info.cluster.leader):
             self._listened.writes_lacking = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the stream")
             self._listened.has_own_errors = True
             return False
         subjects = [subject for subject in self._subjects(info) if self._client.permissions.subscribe.permits(subject)]
         if not subjects:
             return False
-        usage = None if self._may_have_consumers else await self._ask(ACCOUNT_INFO, AccountUsage)
-        tiers = usage.tiers.values() if usage else ()
-        if usage is None or usage.error or usage.consumers or any(tier.consumers for tier in tiers):
+
+        if not self._may_have_consumers and not await self._reports_no_consumers():
             self._may_have_consumers = True
         if self._may_have_consumers:
             self._listened.writes_lacking = _HAS_CONSUMERS
@@ -127,13 +138,20 @@ class WriteWatch:
         await self._subscribe_only(subjects)
         return True
 
+    async def _reports_no_consumers(self) -> bool:
+        """Ask for the account's usage, and tell whether the response proves that the account has no consumer."""
+        usage = await self._ask(ACCOUNT_INFO, AccountUsage)
+        if usage is None or usage.error:
+            return False
+        return not usage.consumers and not any(tier.consumers for tier in usage.tiers.values())
+
     def _subjects(self, info: Replicated) -> list[str]:
         """Return the subjects of the client's writes that the stream takes; without a name, those of the stream."""
-        taken = [str(subject) for subject in info.config.get("subjects") or ()]
-        if taken and (self._complaint.subject or self._complaint.key):
-            written = written_subjects(self._complaint)
-            return [subject for subject in written if selects_all(taken, (subject,))]
-        return taken[:_MAX_SUBJECTS]
+        stream_subjects = [str(subject) for subject in info.config.get("subjects") or ()]
+        if stream_subjects and (self._complaint.subject or self._complaint.key):
+            client_subjects = written_subjects(self._complaint)
+            return [subject for subject in client_subjects if selects_all(stream_subjects, (subject,))]
+        return stream_subjects[:_MAX_SUBJECTS]
 
     async def _ask(self, subject: str, kind: type[_T]) -> _T | None:
         """Return the response to a request; ``None`` if the user may not send it, or none comes in time."""

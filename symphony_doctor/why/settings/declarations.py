@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -42,22 +42,46 @@ _OF_EACH_BUCKET: Final = frozenset(
 """The fields that a library sets for any bucket, so that they are the least likely to differ."""
 
 
+class _Difference(NamedTuple):
+    """One field as the client's declaration has it, and as the existing stream or consumer has it."""
+
+    requested: Setting
+    current: Setting
+
+
 def refused_fields(context: RequestContext, owners: list[Owner]) -> Iterator[tuple[str, Note]]:
-    """Yield the fields of the client's request that its error is about, with the link of that error."""
+    """Yield at most one cause in the fields of the client's own request, with the name of the link that it fails.
+
+    A declaration is a request that creates or updates a stream or a consumer. The first of these counts: the fields in
+    which a declaration that was seen differs from what exists; the fields or headers that the error names; a difference
+    that only the error shows. ``owners`` are the things with settings on the request's path, including the request.
+    """
     error = context.complaint.error
     link = context.error.first_link or "client"
     is_of_consumer = "consumer" in error.lower() or bool(context.complaint.consumer)
     kind = Kind.CONSUMER if is_of_consumer else Kind.STREAM
-    request = next((owner for owner in owners if owner.is_request and owner.kind is kind), None)
-    existing = _existing(context, owners, kind, request)
-    is_conflict = re.search(_EXISTS, error) is not None and existing is not None
-    differences = _differences(context, request, existing) if is_conflict and request and existing else []
+    declaration = _seen_request(owners, kind)
+    existing = _existing_target(context, owners, kind, declaration)
+    # the existing stream or consumer matters only if the error is that the declaration conflicts with it
+    conflicting = existing if re.search(_EXISTS, error) else None
+
+    differences = []
+    if declaration is not None and conflicting is not None:
+        differences = _differences(context, declaration, conflicting)
     if differences:
         yield link, _difference_note(differences)
-    elif named := _named_fields(context, owners, kind):
-        yield link, _named_note(context, named, existing if is_conflict else None)
-    elif is_conflict and existing is not None:
-        yield link, _unseen_difference(context, existing)
+    elif named_settings := _named_fields(context, owners, kind):
+        yield link, _named_fields_note(context, named_settings, conflicting)
+    elif conflicting is not None:
+        yield link, _unseen_difference_note(context, conflicting)
+
+
+def _seen_request(owners: list[Owner], kind: Kind) -> Owner | None:
+    """Return the client's declaration of a stream or a consumer, or its headers, if `--listen` has seen them."""
+    for owner in owners:
+        if owner.is_request and owner.kind is kind:
+            return owner
+    return None
 
 
 def can_refuse_declaration(error: str) -> bool:
@@ -72,32 +96,45 @@ def can_refuse_declaration(error: str) -> bool:
     return bool(is_refusal) or re.search(_EXISTS, error) is not None
 
 
-def _existing(context: RequestContext, owners: list[Owner], kind: Kind, request: Owner | None) -> Owner | None:
-    """Return the stream or the consumer that the client declares, with its whole configuration if that was read."""
+def _existing_target(context: RequestContext, owners: list[Owner], kind: Kind, request: Owner | None) -> Owner | None:
+    """Return the existing stream or consumer that the client declares; ``None`` if it was not seen.
+
+    A stream gets its whole configuration, if that was read. A consumer is found by the name in the complaint, or by a
+    name in ``request``, the client's declaration.
+    """
     if kind is Kind.STREAM:
-        streams = [owner for owner in owners if owner.kind is kind and owner.stream and owner.stream is context.stream]
-        if streams and context.live.stream_config:
-            return replace(streams[0], values=context.live.stream_config)
-        return streams[0] if streams else None
-    names = {context.complaint.consumer}
+        for owner in owners:
+            if owner.kind is Kind.STREAM and owner.stream and owner.stream is context.stream:
+                whole_config = context.live.stream_config
+                return replace(owner, values=whole_config) if whole_config else owner
+        return None
+
+    consumer_names = {context.complaint.consumer}
     if request is not None:
-        names |= {str(request.get("name")), str(request.get("durable_name"))}
-    return next((owner for owner in owners if owner.consumer and owner.consumer.name in names), None)
+        consumer_names |= {str(request.get("name")), str(request.get("durable_name"))}
+    for owner in owners:
+        if owner.consumer and owner.consumer.name in consumer_names:
+            return owner
+    return None
 
 
-def _effective(setting: Setting) -> Any:  # noqa: ANN401 - JSON
-    """Return the value that a server makes of a field of a declaration, with its defaults (checkStreamCfg)."""
+def _effective_value(setting: Setting) -> Any:  # noqa: ANN401 - JSON
+    """Return the value that a server uses for a field of a stream or a consumer, so that two values can be compared.
+
+    An empty field gets the server's default, which can depend on other fields (nats-server, checkStreamCfg). An empty
+    default is ``None``.
+    """
     owner = setting.owner
     name = setting.field.name
-    value = _without_empty(setting.value)
-    is_copy = owner.get("mirror") or owner.get("sources")
-    if value:
+    if value := _without_empty(setting.value):
         return value
-    if owner.kind is Kind.STREAM and name == "duplicate_window" and not is_copy:
+
+    is_plain_stream = owner.kind is Kind.STREAM and not (owner.get("mirror") or owner.get("sources"))
+    if is_plain_stream and name == "duplicate_window":
         max_age = owner.get("max_age")
-        is_shorter = isinstance(max_age, int) and 0 < max_age < _DEFAULT_DUPLICATE_WINDOW
-        return max_age if is_shorter else _DEFAULT_DUPLICATE_WINDOW
-    if owner.kind is Kind.STREAM and name == "subjects" and not is_copy:
+        is_max_age_shorter = isinstance(max_age, int) and 0 < max_age < _DEFAULT_DUPLICATE_WINDOW
+        return max_age if is_max_age_shorter else _DEFAULT_DUPLICATE_WINDOW
+    if is_plain_stream and name == "subjects":
         return [owner.get("name")]
     if owner.kind is Kind.CONSUMER and name in {"name", "durable_name"}:
         return owner.get("name") or owner.get("durable_name")
@@ -114,134 +151,200 @@ def _without_empty(value: Any) -> Any:  # noqa: ANN401 - JSON
     return {key: part for key, part in parts.items() if part}
 
 
-def _fields(kind: Kind) -> list[Field]:
+def _distinct_fields(kind: Kind) -> list[Field]:
     """Return one row for each field of a type."""
     return list({field.name: field for field in reversed(FIELDS[kind])}.values())[::-1]
 
 
-def _differences(context: RequestContext, request: Owner, existing: Owner) -> list[tuple[Setting, Setting]]:
-    """Return the requested and the existing setting for each field in which they differ, in either direction."""
+def _differences(context: RequestContext, request: Owner, existing: Owner) -> list[_Difference]:
+    """Return the fields in which the client's declaration differs from the existing stream or consumer.
+
+    The fields that the error names come first, because the server has refused those. duplicate_window comes last,
+    because its default follows max_age, so that it can differ as a mere consequence.
+    """
     differences = []
-    for field in _fields(request.kind):
+    for field in _distinct_fields(request.kind):
         requested = Setting(field, request, context)
         current = Setting(field, existing, context)
+        # the free texts of a stream are known only from its whole configuration
         is_unread = field.unit is Unit.HIDDEN and request.kind is Kind.STREAM and not context.live.stream_config
-        if not is_unread and _effective(requested) != _effective(current):
+        if not is_unread and _effective_value(requested) != _effective_value(current):
             differences += _differing_parts(requested, current)
-    # the default of duplicate_window follows max_age, and a field that the error names is the one that was refused
-    differences.sort(key=lambda pair: pair[0].field.name == "duplicate_window")
-    differences.sort(key=lambda pair: not _is_named_in(context.complaint.error, pair[0].field))
+
+    def sort_key(difference: _Difference) -> tuple[bool, bool]:
+        differing_field = difference.requested.field
+        return not _is_named_in(context.complaint.error, differing_field), differing_field.name == "duplicate_window"
+
+    return sorted(differences, key=sort_key)
+
+
+def _differing_parts(requested: Setting, current: Setting) -> list[_Difference]:
+    """Return the innermost fields, such as ``republish.dest``, in which two differing settings differ.
+
+    A value that is not a JSON object has no parts, and so is the only difference. The same goes for free text.
+    """
+    requested_value = _effective_value(requested)
+    current_value = _effective_value(current)
+    are_objects = isinstance(requested_value, Mapping | None) and isinstance(current_value, Mapping | None)
+    if requested.field.unit is Unit.HIDDEN or not are_objects:
+        return [_Difference(requested, current)]
+
+    keys = set(requested_value or ()) | set(current_value or ())
+    differences = []
+    for key in sorted(keys):
+        inner_field = Field(f"{requested.field.name}.{key}")
+        requested_part = replace(requested, field=inner_field)
+        current_part = replace(current, field=inner_field)
+        if _effective_value(requested_part) != _effective_value(current_part):
+            differences += _differing_parts(requested_part, current_part)
     return differences
 
 
-def _differing_parts(requested: Setting, current: Setting) -> list[tuple[Setting, Setting]]:
-    """Return the parts in which two objects differ, such as ``republish.dest``. Other values have only one part."""
-    values = (_effective(requested), _effective(current))
-    if requested.field.unit is Unit.HIDDEN or not all(isinstance(value, Mapping | None) for value in values):
-        return [(requested, current)]
-    parts = []
-    for key in sorted({*(values[0] or ()), *(values[1] or ())}):
-        field = Field(f"{requested.field.name}.{key}")
-        requested_part = replace(requested, field=field)
-        current_part = replace(current, field=field)
-        if _effective(requested_part) != _effective(current_part):
-            parts += _differing_parts(requested_part, current_part)
-    return parts
+def _effective_text(setting: Setting) -> str:
+    return value_words(_effective_value(setting) or setting.field.absent, setting.field.unit)
 
 
-def _effective_words(setting: Setting) -> str:
-    return value_words(_effective(setting) or setting.field.absent, setting.field.unit)
-
-
-def _difference_note(differences: list[tuple[Setting, Setting]]) -> Note:
-    """Return the fault that a declaration differs from the existing stream or consumer."""
-    existing = differences[0][1].owner
-    names = first_few((requested.name for requested, _ in differences), 3)
+def _difference_note(differences: list[_Difference]) -> Note:
+    """Return the fault that a declaration differs from the existing stream or consumer, with the first values."""
+    existing = differences[0].current.owner
     sentences = []
     for requested, current in differences[:_MAX_NAMED_FIELDS]:
         if requested.field.unit is Unit.HIDDEN:
+            # free text can contain a secret
             sentences.append(f"The texts of {requested.name} differ.")
             continue
-        asked = f"sends {requested.name} = {_effective_words(requested)}"
-        if not _without_empty(requested.owner.get(requested.field.name)) and not isinstance(requested.value, bool):
-            asked = f"does not set {requested.name}, which means {_effective_words(requested)}"
-        sentences.append(f"The client {asked}; {existing.label} has {_effective_words(current)}.")
-    fix = _SAME_VALUES
-    return failed(f"The client's declaration differs from {existing.label} in {names}", fix, " ".join(sentences))
+        sent_value = _without_empty(requested.owner.get(requested.field.name))
+        if sent_value or isinstance(requested.value, bool):
+            client_phrase = f"sends {requested.name} = {_effective_text(requested)}"
+        else:
+            client_phrase = f"does not set {requested.name}, which means {_effective_text(requested)}"
+        sentences.append(f"The client {client_phrase}; {existing.label} has {_effective_text(current)}.")
+
+    field_names = first_few((difference.requested.name for difference in differences), 3)
+    title = f"The client's declaration differs from {existing.label} in {field_names}"
+    return failed(title, _SAME_VALUES, " ".join(sentences))
 
 
-def _unseen_difference(context: RequestContext, existing: Owner) -> Note:
-    """Return the fault that a declaration differs, with the settings that are the most likely to."""
-    without_settings = replace(existing, values={key: existing.get(key) for key in ("name", "durable_name", "max_age")})
-    changed = []
-    for field in _fields(existing.kind):
-        setting = Setting(field, existing, context)
-        default = field.absent if field.name == "max_age" else _effective(Setting(field, without_settings, context))
-        if _effective(setting) != (default or None):
-            changed.append(setting)
+def _unseen_difference_note(context: RequestContext, existing: Owner) -> Note:
+    """Return the fault that the client's declaration, which was not seen, differs from an existing stream or consumer.
+
+    The detail lists the existing settings that are not the default, because a declaration must repeat those.
+    """
+    changed_settings = _non_default_settings(context, existing)
     if context.complaint.has_bucket:
-        changed.sort(key=lambda setting: (setting.name in _OF_EACH_BUCKET, setting.name == "num_replicas"))
+        # the least likely to differ come last: the replicas, and then those that a library sets for any bucket
+        changed_settings.sort(key=lambda setting: (setting.name in _OF_EACH_BUCKET, setting.name == "num_replicas"))
     detail = "A declaration must have the same value in each field. One that it omits gets the server's default."
-    if changed:
-        values = (f"{setting.name} ({_effective_words(setting)})" for setting in changed)
-        detail += f" These are not the default: {first_few(values, 4)}."
-    fix = _SAME_VALUES
-    note = failed(f"The client declares {existing.label} with other settings than it has", fix, detail)
+    if changed_settings:
+        labels = (f"{setting.name} ({_effective_text(setting)})" for setting in changed_settings)
+        detail += f" These are not the default: {first_few(labels, 4)}."
+    note = failed(f"The client declares {existing.label} with other settings than it has", _SAME_VALUES, detail)
     return replace(note, asks_to_listen=True)
 
 
+def _non_default_settings(context: RequestContext, existing: Owner) -> list[Setting]:
+    """Return the settings of a stream or a consumer whose values differ from the server's defaults."""
+    # the defaults of other fields depend on these three
+    bare_values = {key: existing.get(key) for key in ("name", "durable_name", "max_age")}
+    bare_owner = replace(existing, values=bare_values)
+    settings = []
+    for field in _distinct_fields(existing.kind):
+        setting = Setting(field, existing, context)
+        bare_setting = Setting(field, bare_owner, context)
+        default = field.absent if field.name == "max_age" else _effective_value(bare_setting)
+        if _effective_value(setting) != (default or None):
+            settings.append(setting)
+    return settings
+
+
 def _is_named_in(error: str, field: Field) -> bool:
-    """Tell whether an error names a field, by the ``words`` of its row or by its name in any spelling."""
+    """Tell whether an error names a field, by the pattern in the field's ``words`` or by its name in any spelling."""
     if field.words and re.search(f"(?i){field.words}", error):
         return True
-    _, _, name = field.name.rpartition(".")
+    # Go's error for a JSON value of the wrong type
     if re.search(rf"(?i)struct field \S*\b{re.escape(field.name)}\b", error):
         return True
+
+    _, _, name = field.name.rpartition(".")
+    if "_" not in name:
+        return False
+    # max_batch is also spelt "max batch", "MaxBatch" and "max request batch"
     spellings = "[ _]?(request ?)?".join(name.split("_"))
-    return "_" in name and re.search(rf"(?i)(?<![\w.]){spellings}(?![\w]| per)", error) is not None
+    return re.search(rf"(?i)(?<![\w.]){spellings}(?![\w]| per)", error) is not None
 
 
 def _named_fields(context: RequestContext, owners: list[Owner], kind: Kind) -> list[Setting]:
-    """Return the fields of a declaration, or else the headers, that the client's error names.
+    """Return the headers that the client's error names, or else the named fields of a declaration of this ``kind``.
 
-    If the request was seen, those that it has come first. Otherwise their owner has no values.
+    If `--listen` has seen the request, the fields that it sets come first. Otherwise the settings have no values. The
+    list is empty if the error is not a refusal, because a name in another error means nothing.
     """
     error = context.complaint.error
     if not re.search(_REFUSAL, error):
         return []
     for request_kind in (Kind.HEADERS, kind):
-        seen = [owner for owner in owners if owner.is_request and owner.kind is request_kind]
-        unseen = Owner(kind=request_kind, label="the client's request", link="client", values={}, is_request=True)
-        owner = seen[0] if seen else unseen
-        named = [Setting(field, owner, context) for field in _fields(request_kind) if _is_named_in(error, field)]
-        if named:
-            present = [setting for setting in named if not setting.is_absent]
-            # a rule can be about a field that a declaration lacks
-            absent = [setting for setting in named if setting.is_absent and request_kind is not Kind.HEADERS]
-            return [*present, *absent] or named
+        request = _seen_request(owners, request_kind)
+        if request is None:
+            request = Owner(kind=request_kind, label="the client's request", link="client", values={}, is_request=True)
+        fields = [field for field in _distinct_fields(request_kind) if _is_named_in(error, field)]
+        if not fields:
+            continue
+
+        settings = [Setting(field, request, context) for field in fields]
+        present_settings = [setting for setting in settings if not setting.is_absent]
+        if request_kind is Kind.HEADERS:
+            return present_settings or settings
+        # a rule can be about a field that a declaration lacks
+        absent_settings = [setting for setting in settings if setting.is_absent]
+        return present_settings + absent_settings
     return []
 
 
-def _named_note(context: RequestContext, named: list[Setting], existing: Owner | None) -> Note:
-    """Return the fault that a server refuses some fields of the request. ``existing`` is its target."""
-    named = named[:_MAX_NAMED_FIELDS]
-    first = named[0]
-    is_header = first.owner.kind is Kind.HEADERS
-    is_seen = bool(first.owner.values)
-    lack = "the lack of " if is_seen and not is_header else ""
-    names = [f"{lack}{setting.name}" if setting.is_absent else setting.assignment for setting in named]
-    # an error can fit two headers, but it names two fields of a declaration together
-    what = f"the header {' or '.join(names)}" if is_header else join_names(names)
-    sentences = ["The error states the rule."]
-    if is_header:
-        sentences = [re.sub("^It ", f"{setting.name} ", setting.field.effect) for setting in named]
+def _named_fields_note(context: RequestContext, named_settings: list[Setting], existing: Owner | None) -> Note:
+    """Return the fault that a server refuses the headers or the fields of the request that its error names.
+
+    ``existing`` is the stream or consumer with which the request conflicts, if any; its values are added to the detail.
+    If the request was not seen, the note asks for `--listen`.
+    """
+    settings = named_settings[:_MAX_NAMED_FIELDS]
+    first_setting = settings[0]
+    request = first_setting.owner
+    is_request_seen = bool(request.values)
+    existing_sentences = []
     if existing is not None:
-        sentences += [f"{Setting(setting.field, existing, context).statement}." for setting in named]
-    fix = first.field.fix if is_header else f"Correct {join_names([setting.name for setting in named])} in the client"
-    title = f"The servers refuse {what} in {first.owner.label}"
-    if all(setting.is_absent for setting in named) and (is_header or not is_seen):
-        title = f"The error points to {what} in {first.owner.label}"
-    if is_header and is_seen:
-        sentences.append(seen_headers(first))
+        existing_sentences = [f"{Setting(setting.field, existing, context).statement}." for setting in settings]
+
+    if request.kind is Kind.HEADERS:
+        # the effect of a header begins with "It", which becomes the header's name
+        effects = [re.sub("^It ", f"{setting.name} ", setting.field.effect) for setting in settings]
+        sentences = effects + existing_sentences
+        if is_request_seen:
+            sentences.append(seen_headers(first_setting))
+        fix = first_setting.field.fix
+    else:
+        sentences = ["The error states the rule.", *existing_sentences]
+        field_names = join_names([setting.name for setting in settings])
+        fix = f"Correct {field_names} in the client"
+
+    title = _refused_fields_title(settings, request)
     note = failed(title, fix, " ".join(sentences), is_sure=not context.error.is_routine)
-    return replace(note, asks_to_listen=not is_seen)
+    return replace(note, asks_to_listen=not is_request_seen)
+
+
+def _refused_fields_title(settings: list[Setting], request: Owner) -> str:
+    """Return a title that names the refused headers or fields of a request, with their values if these were seen.
+
+    If the fault was not seen in the request, the title says only that the error points to them.
+    """
+    is_header = request.kind is Kind.HEADERS
+    # in a declaration that was seen, the absence of a field is itself the fault
+    is_absence_refused = bool(request.values) and not is_header
+    absence_prefix = "the lack of " if is_absence_refused else ""
+    labels = [f"{absence_prefix}{setting.name}" if setting.is_absent else setting.assignment for setting in settings]
+    # an error can fit two headers, but it names two fields of a declaration together
+    culprit = f"the header {' or '.join(labels)}" if is_header else join_names(labels)
+
+    is_only_inferred = all(setting.is_absent for setting in settings) and not is_absence_refused
+    if is_only_inferred:
+        return f"The error points to {culprit} in {request.label}"
+    return f"The servers refuse {culprit} in {request.label}"

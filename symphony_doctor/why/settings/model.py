@@ -1,4 +1,4 @@
-"""A field of the table, an owner of fields, and the setting that the two make."""
+"""A field of the table, an owner of fields, and a setting: the value that one owner has for one field."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.operations import Operation
 from symphony_doctor.why.responses import ConsumerState, Hop, Peer, Share
 
-_LONGEST_VALUE: Final = 60
+_MAX_VALUE_CHARACTERS: Final = 60
 _TIME_UNITS: Final = ((3600, "h"), (60, "min"))
 
 
@@ -103,12 +103,12 @@ Condition = Callable[["Setting"], bool]
 
 
 def never(_: Setting) -> bool:
-    """Hold for no setting."""
+    """Return false for every setting."""
     return False
 
 
 def is_changed(setting: Setting) -> bool:
-    """Hold for a value that is not empty, and is not the one that its absence means."""
+    """Tell whether a value is not empty, and differs from the one that its absence means."""
     return bool(setting.value) and setting.value != setting.field.absent
 
 
@@ -210,14 +210,15 @@ def value_words(value: object, unit: Unit = Unit.PLAIN) -> str:
     if isinstance(value, list | tuple) and value:
         return first_few((value_words(part, unit) for part in value), 3)
     if type(value) is int and 0 < value < 2**63:
-        return _number_words(value, unit)
+        return _format_number(value, unit)
     if value is None or value in ("", [], (), {}):
         return "none"
     text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
-    return cut(text, _LONGEST_VALUE)
+    return cut(text, _MAX_VALUE_CHARACTERS)
 
 
-def _number_words(number: int, unit: Unit) -> str:
+def _format_number(number: int, unit: Unit) -> str:
+    """Return a positive number with its unit. A duration gets the largest unit that divides it exactly."""
     if unit is Unit.BYTES:
         return size_words(number)
     if unit is Unit.UNIX_TIME:

@@ -27,22 +27,25 @@ from symphony_doctor.why.sharing import imports_for, origin_stream
 from symphony_doctor.why.users import NO_LIMITS, TEMPLATE, rights_of, template_of
 
 _MAX_CONSUMERS: Final = 20
-_LONGEST_NAME: Final = 40
+_MAX_NAME_CHARACTERS: Final = 40
 
 
 def owners_of(context: RequestContext) -> list[Owner]:
-    """Return the owners whose settings were seen."""
+    """Return everything on the request's path whose settings were seen, from the client to the servers."""
     accounts = dict.fromkeys((context.complaint.account, *(hop.account for hop in context.live.hops)))
-    owners = [*_requests(context), *_users(context)]
+    owners = [*_request_owners(context), *_user_owners(context)]
     for account in filter(None, accounts):
-        owners += _account(context, account)
-    owners += [*_exports(context), *_streams(context), *_consumers(context)]
-    owners += [_server(node) for node in context.cluster.nodes]
+        owners += _account_owners(context, account)
+    owners += [*_export_owners(context), *_stream_owners(context), *_consumer_owners(context)]
+    owners += [_server_owner(node) for node in context.cluster.nodes]
     return owners
 
 
-def _requests(context: RequestContext) -> Iterator[Owner]:
-    """Yield the declaration and the headers that the client was seen to send."""
+def _request_owners(context: RequestContext) -> Iterator[Owner]:
+    """Yield the client's own requests that `--listen` has seen, so that their fields are judged like other settings.
+
+    These are its declaration of a stream or a consumer, and the headers of all its writes, merged into one owner.
+    """
     if declaration := declaration_in(context):
         yield Owner(
             kind=Kind.STREAM if declaration.is_of_stream else Kind.CONSUMER,
@@ -61,18 +64,22 @@ def _requests(context: RequestContext) -> Iterator[Owner]:
         yield Owner(kind=Kind.HEADERS, label="the client's request", link="client", values=headers, is_request=True)
 
 
-def _users(context: RequestContext) -> Iterator[Owner]:
-    """Yield each user. If its signing key is scoped, yield the template of that key too, which has its limits."""
+def _user_owners(context: RequestContext) -> Iterator[Owner]:
+    """Yield the permissions, limits and validity of each user that may be involved in the request.
+
+    A user with a scoped signing key gets its permissions and limits from that key's template in the account's JWT. It
+    is yielded as two owners, so that each setting is reported in the JWT where the operator can change it.
+    """
     for user in known_users(context):
         account_claims = context.live.claims.get(user.account, {})
-        claims = claims_of(user.jwt)
-        validity = {"exp": claims.get("exp"), "nbf": claims.get("nbf")}
+        user_claims = claims_of(user.jwt)
+        validity = {"exp": user_claims.get("exp"), "nbf": user_claims.get("nbf")}
         rights = rights_of(user.jwt, account_claims)
         if not user.is_subscriber:
-            rights.pop("resp", None)  # it concerns only a client that replies
+            rights.pop("resp", None)  # this claim concerns only a client that replies
         owner = Owner(
             kind=Kind.USER,
-            label=f"user {cut_middle(user.name, _LONGEST_NAME)}",
+            label=f"user {cut_middle(user.name, _MAX_NAME_CHARACTERS)}",
             link="client",
             values=rights | validity,
             is_jwt=True,
@@ -80,49 +87,65 @@ def _users(context: RequestContext) -> Iterator[Owner]:
             account=user.account,
             peer=user.peer,
         )
-        if template_of(user.jwt, account_claims) is None:
+        is_scoped = template_of(user.jwt, account_claims) is not None
+        if is_scoped:
+            yield replace(owner, values=NO_LIMITS | validity)
+            yield replace(owner, label=f"account {context.account_name(user.account)}", values=rights, prefix=TEMPLATE)
+        else:
             yield owner
-            continue
-        yield replace(owner, values=NO_LIMITS | validity)
-        yield replace(owner, label=f"account {context.account_name(user.account)}", values=rights, prefix=TEMPLATE)
 
 
-def _account(context: RequestContext, account: str) -> Iterator[Owner]:
-    """Yield an account, its JetStream limits, and its mappings of the request's subjects."""
+def _account_owners(context: RequestContext, account: str) -> Iterator[Owner]:
+    """Yield the settings of an account on the request's path: its JWT, and its mappings of the request's subjects.
+
+    Both need the account's JWT. For the complaint's own account, the JetStream limits follow.
+    """
     label = f"account {context.account_name(account)}"
-    is_own = account == context.complaint.account
+    is_account_of_client = account == context.complaint.account
     claims = context.live.claims.get(account)
-    limits = (claims or {}).get("limits") or {}
     if claims is not None:
-        # the table shows the tiers by their names
-        tiers = {"tiered_limits": sorted(limits.get("tiered_limits") or ()) or None}
+        limits = claims.get("limits") or {}
+        # only the names of the tiers are judged here; each tier's limits get their own owner
+        tier_names = sorted(limits.get("tiered_limits") or ()) or None
+        limits_with_tier_names = limits | {"tiered_limits": tier_names}
         yield Owner(
             kind=Kind.ACCOUNT,
             label=label,
             link="account",
-            values=claims | {"limits": limits | tiers},
+            values=claims | {"limits": limits_with_tier_names},
             is_jwt=True,
-            involvement=Involvement.CERTAIN if is_own else Involvement.LIKELY,
+            involvement=Involvement.CERTAIN if is_account_of_client else Involvement.LIKELY,
             account=account,
         )
-        yield from _mappings(context, account, label)
-    storage_limits = limits if claims is not None else _reported_limits(context.live.usage)
+        yield from _mapping_owners(context, account, label)
+    if is_account_of_client:
+        yield from _storage_owners(context, account, label)
+
+
+def _storage_owners(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
+    """Yield the JetStream limits of the complaint's account: from its JWT, or else as the servers have reported them.
+
+    Each tier that can apply is one owner. Yield nothing if the limits are unknown, or the request needs no JetStream.
+    """
+    claims = context.live.claims.get(account)
+    limits = _reported_limits(context.live.usage) if claims is None else claims.get("limits") or {}
     # the system account cannot have JetStream, whatever its limits
     may_use_jetstream = context.operations != {Operation.CALL} and account != system_account(context.cluster)
-    if is_own and storage_limits is not None and may_use_jetstream:
-        for prefix, values in _tiers(context, storage_limits):
-            yield Owner(
-                kind=Kind.STORAGE,
-                label=label,
-                link="account",
-                values=values,
-                prefix=prefix,
-                is_jwt=True,
-                account=account,
-            )
+    if limits is None or not may_use_jetstream:
+        return
+    for prefix, values in _applicable_tiers(context, limits):
+        yield Owner(
+            kind=Kind.STORAGE,
+            label=account_label,
+            link="account",
+            values=values,
+            prefix=prefix,
+            is_jwt=True,
+            account=account,
+        )
 
 
-def _tiers(context: RequestContext, limits: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
+def _applicable_tiers(context: RequestContext, limits: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
     """Return the JetStream limits that can apply to the request, each with its place in the account's JWT."""
     tiers = limits.get("tiered_limits")
     if not tiers:
@@ -145,6 +168,7 @@ def _reported_limits(usage: Evidence[AccountUsage] | None) -> dict[str, Any] | N
 
 
 def _as_claims(limits: AccountLimits) -> dict[str, Any]:
+    """Return the JetStream limits that a server has reported, under their names in an account JWT."""
     return {
         "disk_storage": limits.max_storage,
         "mem_storage": limits.max_memory,
@@ -171,17 +195,24 @@ def _subjects_of_client(context: RequestContext) -> list[str]:
     return subjects
 
 
-def _mappings(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
-    """Yield each destination of the mappings that match a subject of the request in an account."""
+def _mapping_owners(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
+    """Yield an owner for each destination of the account's subject mappings that match a subject of the request.
+
+    In the client's own account, all subjects that its library may use count. In another account, only those count
+    under which the request arrives there.
+    """
     if account == context.complaint.account:
         subjects = _subjects_of_client(context)
     else:
         subjects = [hop.subject for hop in context.live.hops if hop.account == account]
     declared = context.live.declared(account) or AccountState()
     for source, destinations in declared.mappings.items():
-        matches = [subject for subject in subjects if overlap(source, subject)]
-        if not matches:
+        matching_subjects = [subject for subject in subjects if overlap(source, subject)]
+        if not matching_subjects:
             continue
+        first_match = matching_subjects[0]
+        # a subject of the request can be a pattern that is wider than the mapping's source
+        mapped_subject = first_match if covers(source, first_match) else source
         for destination in destinations:
             yield Owner(
                 kind=Kind.MAPPING,
@@ -189,11 +220,11 @@ def _mappings(context: RequestContext, account: str, account_label: str) -> Iter
                 link="import",
                 values=asdict(destination),
                 account=account,
-                mapped=MappedSubject(matches[0] if covers(source, matches[0]) else source, source, destinations),
+                mapped=MappedSubject(mapped_subject, source, destinations),
             )
 
 
-def _exports(context: RequestContext) -> Iterator[Owner]:
+def _export_owners(context: RequestContext) -> Iterator[Owner]:
     """Yield the service exports through which the request, or that of a mirror or a source, enters other accounts."""
     own_account = context.complaint.account
     hops = [hop for hop in context.live.hops if hop.account != own_account]
@@ -208,87 +239,108 @@ def _exports(context: RequestContext) -> Iterator[Owner]:
                 yield Owner(kind=Kind.EXPORT, label=label, link="import", values=export, account=hop.account, hop=hop)
 
 
-def _streams(context: RequestContext) -> Iterator[Owner]:
-    """Yield the request's stream, its origins, and the streams that take one of its subjects."""
+def _stream_owners(context: RequestContext) -> Iterator[Owner]:
+    """Yield the settings of the request's stream, of what it copies, and of other streams that take its subjects.
+
+    A mirror or a source is yielded twice: as the part of the stream's configuration that selects the messages, and as
+    the origin stream itself, if that was seen.
+    """
     stream = context.stream
     if stream is not None:
         label = f"stream {stream.name}"
         yield Owner(kind=Kind.STREAM, label=label, link="stream", values=document_of(stream.config), stream=stream)
         for origin in origins_of(stream):
-            copied = origin_stream(context, stream, origin)
+            copied_stream = origin_stream(context, stream, origin)
             prefix = f"{origin.field}."
             yield Owner(
-                kind=Kind.ORIGIN, label=label, link="mirror", values=origin.config, prefix=prefix, stream=copied
+                kind=Kind.ORIGIN, label=label, link="mirror", values=origin.config, prefix=prefix, stream=copied_stream
             )
-            if copied is not None:
+            if copied_stream is not None:
                 yield Owner(
                     kind=Kind.STREAM,
-                    label=f"the origin, stream {copied.name},",
+                    label=f"the origin, stream {copied_stream.name},",
                     link="mirror",
-                    values=document_of(copied.config),
+                    values=document_of(copied_stream.config),
                     involvement=Involvement.LIKELY,
-                    stream=copied,
+                    stream=copied_stream,
                 )
     yield from _overlapping_streams(context)
 
 
 def _overlapping_streams(context: RequestContext) -> Iterator[Owner]:
-    """Yield the other streams that take a subject which the client declares. If that is unknown, any may."""
+    """Yield the account's other streams that listen on a subject which the client declares or writes.
+
+    A server refuses a new stream whose subjects overlap with those of another. If the client's subjects are unknown,
+    every stream with subjects is yielded, and its involvement is unknown unless it is the account's only stream.
+    """
     complaint = context.complaint
     declaration = declaration_in(context)
-    declared = declaration.config.get("subjects") if declaration else None
-    subjects = list(map(str, declared)) if isinstance(declared, list) else list(written_subjects(complaint))
+    declared_subjects = declaration.config.get("subjects") if declaration else None
+    if isinstance(declared_subjects, list):
+        client_subjects = [str(subject) for subject in declared_subjects]
+    else:
+        client_subjects = list(written_subjects(complaint))
+
     streams = [stream for stream in context.cluster.streams if stream.account == complaint.account]
+    # buckets come last
     streams.sort(key=lambda stream: stream.name.startswith(("KV_", "OBJ_")))
+    involvement = Involvement.LIKELY if client_subjects or len(streams) == 1 else Involvement.UNKNOWN
     for stream in streams:
-        taken = own_subjects(stream.config)
-        has_overlap = any_overlap(taken, subjects or (">",))
+        stream_subjects = own_subjects(stream.config)
+        has_overlap = any_overlap(stream_subjects, client_subjects or (">",))
         if has_overlap and stream is not context.stream:
             yield Owner(
                 kind=Kind.OTHER_STREAM,
                 label=f"stream {stream.name}",
                 link="stream",
-                values={"subjects": list(taken)},
-                involvement=Involvement.LIKELY if subjects or len(streams) == 1 else Involvement.UNKNOWN,
+                values={"subjects": list(stream_subjects)},
+                involvement=involvement,
             )
 
 
-def _consumers(context: RequestContext) -> Iterator[Owner]:
-    """Yield the named consumer. If the stream has no consumer of that name, yield its newest ones."""
+def _consumer_owners(context: RequestContext) -> Iterator[Owner]:
+    """Yield the settings of the named consumer. If the stream has none of that name, yield those of its newest ones."""
     if requested_consumers(context) is None:
-        return  # a diagnosis has only a part of their configuration
+        return  # the consumers were not requested, and a diagnosis has only a part of their configuration
     consumers = list(items_of(consumers_of(context)))
-    named = [consumer for consumer in consumers if consumer.name == context.complaint.consumer]
+    named_consumers = [consumer for consumer in consumers if consumer.name == context.complaint.consumer]
     consumers.sort(key=lambda consumer: consumer.created.timestamp() if consumer.created else 0.0, reverse=True)
-    for consumer in named or consumers[:_MAX_CONSUMERS]:
-        if consumer.config:
-            is_durable = consumer.config.get("durable_name")
-            yield Owner(
-                kind=Kind.CONSUMER,
-                label=f"consumer {consumer.name}" if is_durable or named else f"a client's consumer {consumer.name}",
-                link="consumer",
-                values=consumer.config,
-                involvement=Involvement.CERTAIN if named else Involvement.LIKELY,
-                stream=context.stream,
-                consumer=consumer,
-            )
+    newest_consumers = consumers[:_MAX_CONSUMERS]
+
+    for consumer in named_consumers or newest_consumers:
+        if not consumer.config:
+            continue  # only its name is known
+        has_familiar_name = named_consumers or consumer.config.get("durable_name")
+        yield Owner(
+            kind=Kind.CONSUMER,
+            label=f"consumer {consumer.name}" if has_familiar_name else f"a client's consumer {consumer.name}",
+            link="consumer",
+            values=consumer.config,
+            involvement=Involvement.CERTAIN if named_consumers else Involvement.LIKELY,
+            stream=context.stream,
+            consumer=consumer,
+        )
 
 
-def _server(node: Node) -> Owner:
-    """Return the limits that the server of a node has in effect, under their names in nats.config."""
+def _server_owner(node: Node) -> Owner:
+    """Return the limits that the server of a node has in effect, under their names in nats.config.
+
+    They are collected from the server's greeting, its configuration file, and its reports. Unknown limits are omitted.
+    """
     values: dict[str, Any] = {}
-    jetstream: dict[str, Any] = {}
+    jetstream_values: dict[str, Any] = {}
     if isinstance(node.greeting, Seen):
         values["tls"] = node.greeting.value.tls_required
-    # no server reports this limit
-    settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
-    for setting in settings:
+    # no server reports max_subscription_tokens, so it is taken from the file
+    file_settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    for setting in file_settings:
         if setting.key in {"max_subscription_tokens", "max_sub_tokens"} and setting.shown.isdecimal():
             values["max_subscription_tokens"] = int(setting.shown)
     if isinstance(node.server, Seen):
-        values |= {key: int(text) for key, text in node.server.value.settings if text.isdecimal()}
-        jetstream["limits"] = dict(node.server.value.jetstream_limits)
+        server = node.server.value
+        values |= {key: int(text) for key, text in server.settings if text.isdecimal()}
+        jetstream_values["limits"] = dict(server.jetstream_limits)
     if isinstance(node.jetstream, Seen):
-        jetstream |= {"max_file": node.jetstream.value.max_storage, "max_mem": node.jetstream.value.max_memory}
-    values["jetstream"] = jetstream
+        jetstream_values |= {"max_file": node.jetstream.value.max_storage, "max_mem": node.jetstream.value.max_memory}
+    values["jetstream"] = jetstream_values
     return Owner(kind=Kind.SERVER, label=f"server {node.name}", link="servers", values=values, node=node.name)

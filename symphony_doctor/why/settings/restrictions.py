@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
@@ -10,7 +11,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from symphony_doctor.model.evidence import Reason
-from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, uncapitalised
 from symphony_doctor.why.clients import Involvement, known_users, recently_disconnected, was_ended_for_fault
@@ -51,15 +51,22 @@ class _Symptom(Struct, frozen=True):
 
 
 def restrictions_of(context: RequestContext) -> Restrictions:
-    """Judge the settings of all owners on the path of a request."""
+    """Return the settings on a request's path that can explain its failure, and those that merely restrict it.
+
+    An owner is anything with settings: a user, an account, a stream, a consumer, a server, or the request itself. The
+    causes come from three sources: the settings that cause a seen error, the request's own fields, and the settings
+    that fail an operation without a specific error.
+    """
     owners = owners_of(context)
     settings: list[Setting] = []
     for owner in owners:
-        settings += _restricting(context, owner)
+        settings += _restricting_settings(context, owner)
+
+    # each cause is a note with the name of its link
     causes: list[tuple[str, Note]] = []
     for symptom in _symptoms(context):
         causes += _causes_of_symptom(context, symptom, settings)
-    is_explained = bool(causes)
+    is_error_explained = bool(causes)
     causes += refused_fields(context, owners)
     if context.is_error_vague:
         causes += _causes_without_error(settings)
@@ -67,15 +74,21 @@ def restrictions_of(context: RequestContext) -> Restrictions:
         # a server checks the permissions after a mapping, so the denied subject may not be the client's
         mappings = [setting for setting in settings if setting.owner.kind is Kind.MAPPING]
         causes += _causes_without_error(mappings)
-    causes.sort(key=lambda link_and_note: link_and_note[1].state is not LinkState.FAILED)
+    causes.sort(key=_is_only_possible)
+
     return Restrictions(
         causes=[(link, replace(note, is_setting=True)) for link, note in causes],
         listings=list(_listings(context, settings)),
-        contradicts_error=not is_explained and _has_seen_all_causes(context, owners),
+        contradicts_error=not is_error_explained and _has_seen_all_causes(context, owners),
     )
 
 
-def _restricting(context: RequestContext, owner: Owner) -> Iterator[Setting]:
+def _is_only_possible(link_and_note: tuple[str, Note]) -> bool:
+    _, note = link_and_note
+    return note.state is not LinkState.FAILED
+
+
+def _restricting_settings(context: RequestContext, owner: Owner) -> Iterator[Setting]:
     """Yield the settings of an owner that can restrict some operation."""
     for field in FIELDS[owner.kind]:
         setting = Setting(field, owner, context)
@@ -86,21 +99,26 @@ def _restricting(context: RequestContext, owner: Owner) -> Iterator[Setting]:
 
 
 def _symptoms(context: RequestContext) -> Iterator[_Symptom]:
-    """Yield the client's error. If that is vague, yield the errors that the doctor has seen for its user too."""
+    """Yield the error texts that a setting may have caused, beginning with the client's own error.
+
+    If that error is absent or vague, such as a timeout, also yield the errors that the doctor has seen: at its own
+    login with the user of ``--as``, in ended connections, in refused writes, and in the servers' warnings.
+    """
     live = context.live
     if context.complaint.error:
         yield _Symptom(context.complaint.error, is_certain=not context.error.is_transient)
     if not context.is_error_vague:
         return
-    for login in live.logins.values():
-        if login.failure is not None and live.user is not None:
-            is_refused = login.failure.reason is Reason.CREDENTIALS_REFUSED
-            text = "Authorization Violation" if is_refused else login.failure.detail
-            yield _Symptom(text, is_certain=False, is_of_doctor=True)
-            break
-    peers = [user.peer for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
-    peers += [peer for _, peer, _ in recently_disconnected(context)]
-    texts = [peer.reason for peer in peers]
+
+    login_failures = [login.failure for login in live.logins.values() if login.failure is not None]
+    if login_failures and live.user is not None:
+        failure = login_failures[0]
+        text = "Authorization Violation" if failure.reason is Reason.CREDENTIALS_REFUSED else failure.detail
+        yield _Symptom(text, is_certain=False, is_of_doctor=True)
+
+    ended_peers = [user.peer for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
+    ended_peers += [peer for _, peer, _ in recently_disconnected(context)]
+    texts = [peer.reason for peer in ended_peers]
     if live.listened is not None:
         texts += [write.response for write in live.listened.writes if write.response not in {"", STORED, DUPLICATE}]
     texts += [note.text for note in warning_notes(context)]
@@ -111,34 +129,56 @@ def _symptoms(context: RequestContext) -> Iterator[_Symptom]:
 def _causes_of_symptom(
     context: RequestContext, symptom: _Symptom, settings: list[Setting]
 ) -> Iterator[tuple[str, Note]]:
-    """Yield the setting that best explains an error. The other candidates are named in its detail."""
-    candidates = [setting for setting in settings if setting.field.causes(symptom.text)]
-    # a default of the servers is blamed only for the client's own error, and not if it is far from its limit
-    candidates = [
-        setting
-        for setting in candidates
-        if setting.value != setting.field.usual or (symptom.is_certain and _is_reached(setting))
-    ]
+    """Yield the one setting that best explains an error, as a note with the name of its link; nothing if none can.
+
+    If a setting with another value can explain the error too, the note's detail names the first such one.
+    """
+    candidates = [setting for setting in settings if _can_be_blamed(setting, symptom)]
     if not candidates:
         return
-    candidates.sort(key=lambda setting: _rank(setting, symptom))
-    best = candidates[0]
-    is_tied = best.owner.involvement is not Involvement.UNKNOWN
-    always_fails = best.owner.involvement is Involvement.CERTAIN and best.field.fails(best)
-    is_reproduced = symptom.is_of_doctor and not best.field.depends_on_connection
-    is_consistent = _is_reached(best) and not _has_only_admitted(best)
-    is_sure = is_tied and is_consistent and (symptom.is_certain or always_fails or is_reproduced)
-    others = [
-        other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, best.value)
+    candidates.sort(key=lambda setting: _suspicion_order(setting, symptom))
+    culprit = candidates[0]
+    alternatives = [
+        other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, culprit.value)
     ]
-    note = _cause(best, settings, others[:1], is_sure=is_sure)
-    link = "login" if symptom.is_of_doctor else best.link
+    note = _setting_note(culprit, settings, alternatives[:1], is_sure=_is_proven_cause(culprit, symptom))
+
     if symptom.is_certain and context.error.first_link:
         link = context.error.first_link
-    # the size that a declaration requests decides whether a limit of bytes is reached
-    needs_size = not _is_reached(best) and best.field.unit is Unit.BYTES
-    asks_to_listen = needs_size or (best.field.evidence is seen_headers and bool(context.live.logins))
-    yield link, replace(note, asks_to_listen=asks_to_listen)
+    elif symptom.is_of_doctor:
+        link = "login"
+    else:
+        link = culprit.link
+
+    # only `--listen` shows the size that a declaration requests, and, with a login, the headers of a write
+    needs_requested_size = not _is_reached(culprit) and culprit.field.unit is Unit.BYTES
+    needs_headers = culprit.field.evidence is seen_headers and bool(context.live.logins)
+    yield link, replace(note, asks_to_listen=needs_requested_size or needs_headers)
+
+
+def _can_be_blamed(setting: Setting, symptom: _Symptom) -> bool:
+    """Tell whether a setting can have caused an error.
+
+    A default of the servers is blamed only for the client's own error, and not if it is far from its limit.
+    """
+    if not setting.field.causes(symptom.text):
+        return False
+    is_server_default = setting.value == setting.field.usual
+    return not is_server_default or (symptom.is_certain and _is_reached(setting))
+
+
+def _is_proven_cause(setting: Setting, symptom: _Symptom) -> bool:
+    """Tell whether a setting that can cause an error is certain to have failed the client's request.
+
+    Its owner must be tied to the request, and the evidence must not contradict it. Then it is certain if the error is
+    the client's own, if the setting fails every such request, or if the doctor got the error with the same user.
+    """
+    involvement = setting.owner.involvement
+    is_tied_to_request = involvement is not Involvement.UNKNOWN
+    fits_evidence = _is_reached(setting) and not _has_only_admitted(setting)
+    always_fails = involvement is Involvement.CERTAIN and setting.field.fails(setting)
+    is_reproduced = symptom.is_of_doctor and not setting.field.depends_on_connection
+    return is_tied_to_request and fits_evidence and (symptom.is_certain or always_fails or is_reproduced)
 
 
 def _has_only_admitted(setting: Setting) -> bool:
@@ -157,7 +197,7 @@ def _is_reached(setting: Setting) -> bool:
     return used >= share * setting.number
 
 
-def _rank(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, int, bool]:
+def _suspicion_order(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, int, bool]:
     """Return a sort key that puts first the setting which is most likely to have caused an error."""
     # a server names the limit that applies, as in "exceeds system limit of 1000"
     is_quoted = re.search(rf"(?i)(limit|batch) of {setting.number}\b", symptom.text) is not None
@@ -168,52 +208,84 @@ def _rank(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, bool, int, b
 
 
 def _causes_without_error(settings: list[Setting]) -> Iterator[tuple[str, Note]]:
-    """Yield the settings that let each such operation fail, and then the suspects."""
+    """Yield the settings that can explain a complaint without a specific error, each with the name of its link.
+
+    First come those that always fail an operation which the complaint can be about. They are certain if they fail all
+    its possible operations, and their owner is certainly involved. The merely suspect settings follow.
+    """
     suspects = []
     for setting in settings:
         field = setting.field
         owner = setting.owner
-        operations = setting.context.operations
-        if not field.operations & operations or owner.involvement is Involvement.UNKNOWN:
+        possible_operations = setting.context.operations
+        affects_request = bool(field.operations & possible_operations)
+        if not affects_request or owner.involvement is Involvement.UNKNOWN:
             continue
         if owner.is_request and owner.kind is Kind.STREAM:
-            continue  # if the servers accept a declaration, the stream has its settings
+            continue  # if the servers accept a declaration, the stream has its settings, and is judged instead
+
         if field.fails(setting):
-            is_any_operation_hit = operations <= field.operations or owner.is_request
-            is_sure = is_any_operation_hit and owner.involvement is Involvement.CERTAIN
-            yield setting.link, _cause(setting, settings, [], is_sure=is_sure)
+            # a request that was seen needs no guess about its operation
+            fails_actual_operation = possible_operations <= field.operations or owner.is_request
+            is_sure = fails_actual_operation and owner.involvement is Involvement.CERTAIN
+            yield setting.link, _setting_note(setting, settings, alternatives=[], is_sure=is_sure)
         elif field.is_suspect(setting):
-            suspects.append((setting.link, _cause(setting, settings, [], is_sure=False)))
+            note = _setting_note(setting, settings, alternatives=[], is_sure=False)
+            suspects.append((setting.link, note))
     yield from suspects
 
 
-def _cause(setting: Setting, settings: list[Setting], alternatives: list[Setting], *, is_sure: bool) -> Note:
-    """Return a setting as a cause. ``alternatives`` can cause the same error; ``settings`` are all that restrict."""
+def _setting_note(setting: Setting, settings: list[Setting], alternatives: list[Setting], *, is_sure: bool) -> Note:
+    """Return a note that names a setting as a cause, with its effect, the evidence for it, and its remedy.
+
+    ``settings`` are all that restrict the request. ``alternatives`` can cause the same error, and end the detail.
+    """
     field = setting.field
-    sentences = [field.effect]
-    used = field.usage(setting) if field.usage else None
-    if used is not None and setting.number > 0:
-        is_size = field.unit is Unit.BYTES
-        sentences.append(f"Used or reserved: {size_words(used)}." if is_size else f"Now in use: {used:,}.")
+    sentences = [field.effect, _usage_sentence(setting)]
     if field.evidence:
         sentences.append(field.evidence(setting))
-    # a JWT that omits its limits has 0 for each, and all of them must be set
-    omitted = [other for other in settings if other.owner is setting.owner and _is_omitted_limit(other)]
-    if _is_omitted_limit(setting) and len(omitted) > 1:
-        sentences.append(f"It omits {first_few((other.name for other in omitted if other is not setting), 2)} too.")
+    sentences.append(_omitted_limits_sentence(setting, settings))
     sentences += [f"{alternative.statement}." for alternative in alternatives]
+
     fix = field.fix
-    if setting.owner.prefix == TEMPLATE:
+    is_from_scoped_key = setting.owner.prefix == TEMPLATE
+    if is_from_scoped_key:
+        # the key's template is in the account's JWT, so a new user JWT would not help
         sentences.insert(0, "The signing key of the client's user gives it this setting.")
         fix = fix.replace(REISSUE_USER, EDIT_ACCOUNT).replace(uncapitalised(REISSUE_USER), uncapitalised(EDIT_ACCOUNT))
     fix = fix.replace("{name}", setting.name)
-    return failed(
-        _with_alike_servers(setting, settings).statement, fix, " ".join(filter(None, sentences)), is_sure=is_sure
-    )
+
+    title = _with_alike_servers(setting, settings).statement
+    detail = " ".join(filter(None, sentences))
+    return failed(title, fix, detail, is_sure=is_sure)
+
+
+def _usage_sentence(setting: Setting) -> str:
+    """Return a sentence on how much of a limit is used; empty if that is unknown, or the limit is not positive."""
+    field = setting.field
+    used = field.usage(setting) if field.usage else None
+    if used is None or setting.number <= 0:
+        return ""
+    return f"Used or reserved: {size_words(used)}." if field.unit is Unit.BYTES else f"Now in use: {used:,}."
+
+
+def _omitted_limits_sentence(setting: Setting, settings: list[Setting]) -> str:
+    """If a JWT omits this limit and others too, return a sentence that names the others; otherwise an empty text.
+
+    An omitted limit is 0, so the operator must set all of them.
+    """
+    omitted = [other for other in settings if other.owner is setting.owner and _is_omitted_limit(other)]
+    if not _is_omitted_limit(setting) or len(omitted) <= 1:
+        return ""
+    other_names = (other.name for other in omitted if other is not setting)
+    return f"It omits {first_few(other_names, 2)} too."
 
 
 def _with_alike_servers(setting: Setting, settings: list[Setting]) -> Setting:
-    """Return the setting of a server as one of each server, if all have it and its usage is not measured."""
+    """Return a server's setting with the owner "each server" if all servers have that value; otherwise unchanged.
+
+    A limit whose usage is measured keeps its server, because that usage is the server's own.
+    """
     alike = [other for other in settings if other.field is setting.field and other.value == setting.value]
     is_of_all = setting.owner.kind is Kind.SERVER and len(alike) == len(setting.context.cluster.nodes) > 1
     if not is_of_all or setting.field.usage:
@@ -226,19 +298,31 @@ def _is_omitted_limit(setting: Setting) -> bool:
 
 
 def _listings(context: RequestContext, settings: list[Setting]) -> Iterator[tuple[str, Note]]:
-    """Yield for each link and each owner the settings that restrict one of the possible operations."""
-    shown = []
+    """Yield the notes that list, without blame, the settings which restrict the request. Each has its link's name.
+
+    There is one note for each link and owner, such as ``stream ORDERS: max_msgs = 10, max_age = 1 h``.
+    """
+    assignments_by_place = defaultdict(list)
     for setting in settings:
-        owner = setting.owner
-        is_involved = owner.involvement is Involvement.CERTAIN or (
-            owner.involvement is Involvement.LIKELY and owner.consumer is None
-        )
-        if is_involved and setting.field.operations & context.operations and setting.value != setting.field.usual:
+        if _is_worth_listing(context, setting):
+            owner = setting.owner
+            # all servers get the same label, so that equal notes can share a line on the screen
             label = "server" if owner.kind is Kind.SERVER else owner.label.rstrip(",")
-            shown.append(((setting.link, label, owner.node), setting.assignment))
-    for (link, label, node), assignments in by_key(shown).items():
+            assignments_by_place[setting.link, label, owner.node].append(setting.assignment)
+    for (link, label, node), assignments in assignments_by_place.items():
         text = f"{label}: {first_few(dict.fromkeys(assignments), _MAX_SHOWN_SETTINGS)}"
         yield link, Note(text, node, is_setting=True)
+
+
+def _is_worth_listing(context: RequestContext, setting: Setting) -> bool:
+    """Tell whether a setting restricts an operation that the complaint can be about, and is not a server's default.
+
+    Its owner must be at least likely to be involved. A consumer must be certain.
+    """
+    owner = setting.owner
+    is_likely_involved = owner.involvement is Involvement.LIKELY and owner.consumer is None
+    is_involved = owner.involvement is Involvement.CERTAIN or is_likely_involved
+    return is_involved and bool(setting.field.operations & context.operations) and setting.value != setting.field.usual
 
 
 def _has_seen_all_causes(context: RequestContext, owners: list[Owner]) -> bool:

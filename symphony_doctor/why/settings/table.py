@@ -70,7 +70,12 @@ _NEW_CONSUMER: Final = "If this is not intended, let the client use a new consum
 _ENABLE: Final = "Remove the header from the request, or set {name} on the stream"
 
 
-def _payload(name: str, absent: int, fix: str, usual: int | None = None) -> Field:
+def _payload_limit_row(name: str, absent: int, fix: str, usual: int | None = None) -> Field:
+    """Return the table's row for the largest payload that a user, an account or a server allows.
+
+    ``absent`` is the value that applies if the field is omitted, and ``fix`` tells how to raise the limit. ``usual``
+    is the servers' default, which is shown only after an error about the payload.
+    """
     return Field(
         name,
         absent=absent,
@@ -88,7 +93,12 @@ def _payload(name: str, absent: int, fix: str, usual: int | None = None) -> Fiel
     )
 
 
-def _subscriptions(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
+def _subscription_limit_row(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
+    """Return the table's row for the most subscriptions that a connection may have.
+
+    ``fix`` tells how to raise the limit. With ``zero_is_none``, 0 means no limit. Otherwise only -1 does, and 0
+    fails every request.
+    """
     unlimited = "0" if zero_is_none else "Only -1"
     return Field(
         name,
@@ -105,8 +115,12 @@ def _subscriptions(name: str, fix: str, *, zero_is_none: bool = False) -> Field:
     )
 
 
-def _validity(owner: str, fix: str) -> tuple[Field, Field]:
-    """Return the rows for the period in which the JWT of a user or an account is valid."""
+def _validity_rows(owner: str, fix: str) -> tuple[Field, Field]:
+    """Return the table's rows for ``exp`` and ``nbf``: the end and the start of the period in which a JWT is valid.
+
+    ``owner`` names the credentials of the user or the account in the plural, for the text of the effect. ``fix``
+    tells how to renew the JWT.
+    """
     errors = rf"{_REFUSED_LOGIN}|account (has )?expired"
     expired = f"The {owner} have expired, so the servers refuse the login."
     early = f"The {owner} are not valid before that time, so the servers refuse an earlier login."
@@ -139,7 +153,7 @@ def _validity(owner: str, fix: str) -> tuple[Field, Field]:
 
 
 _USER: Final = (
-    *_validity("credentials", REISSUE_USER),
+    *_validity_rows("credentials", REISSUE_USER),
     Field(
         "proxy_required",
         absent=False,
@@ -203,8 +217,8 @@ _USER: Final = (
         depends_on_connection=True,
         link="login",
     ),
-    _subscriptions("subs", REISSUE_USER),
-    _payload("payload", 0, REISSUE_USER),
+    _subscription_limit_row("subs", REISSUE_USER),
+    _payload_limit_row("payload", 0, REISSUE_USER),
     Field(
         "resp.ttl",
         absent=0,
@@ -228,7 +242,7 @@ _USER: Final = (
 )
 
 _ACCOUNT: Final = (
-    *_validity("claims of the account", "Reissue the account's JWT with a corrected {name}, and push it"),
+    *_validity_rows("claims of the account", "Reissue the account's JWT with a corrected {name}, and push it"),
     Field(
         "authorization.auth_users",
         operations=_ALL,
@@ -255,8 +269,8 @@ _ACCOUNT: Final = (
         evidence=logins.busiest_clients,
         link="login",
     ),
-    _subscriptions("limits.subs", EDIT_ACCOUNT),
-    _payload("limits.payload", 0, EDIT_ACCOUNT),
+    _subscription_limit_row("limits.subs", EDIT_ACCOUNT),
+    _payload_limit_row("limits.payload", 0, EDIT_ACCOUNT),
     Field(
         "limits.tiered_limits",
         operations=_JETSTREAM,
@@ -268,8 +282,12 @@ _ACCOUNT: Final = (
 )
 
 
-def _storage(name: str, errors: str) -> tuple[Field, Field]:
-    """Return the rows for a kind of storage that an account lacks, and for one that it has with a limit."""
+def _storage_rows(name: str, errors: str) -> tuple[Field, Field]:
+    """Return the table's two rows for an account's limit of disk or memory storage, which ``name`` selects.
+
+    The first row applies if the limit is 0, so that the account lacks this storage. The second applies to a positive
+    limit. ``errors`` is a regular expression for the errors that a lack of this storage causes.
+    """
     lacking = Field(
         name,
         absent=0,
@@ -296,7 +314,8 @@ def _storage(name: str, errors: str) -> tuple[Field, Field]:
     return lacking, limited
 
 
-def _stream_bytes(name: str) -> Field:
+def _stream_bytes_row(name: str) -> Field:
+    """Return the table's row for the largest max_bytes that an account allows a stream on disk or in memory."""
     return Field(
         name,
         absent=0,
@@ -310,7 +329,8 @@ def _stream_bytes(name: str) -> Field:
     )
 
 
-def _consumer_count(name: str, absent: int, fix: str) -> Field:
+def _consumer_limit_row(name: str, absent: int, fix: str) -> Field:
+    """Return the table's row for the most consumers that a stream may have. ``fix`` tells how to raise the limit."""
     return Field(
         name,
         absent=absent,
@@ -325,7 +345,8 @@ def _consumer_count(name: str, absent: int, fix: str) -> Field:
     )
 
 
-def _ack_pending(name: str, fix: str) -> Field:
+def _ack_pending_row(name: str, fix: str) -> Field:
+    """Return the table's row for the highest max_ack_pending of a consumer. ``fix`` tells how to raise the limit."""
     return Field(
         name,
         absent=0,
@@ -339,8 +360,8 @@ def _ack_pending(name: str, fix: str) -> Field:
 
 
 _STORAGE: Final = (
-    *_storage("disk_storage", f"{_NO_DISK}|{_OVER_LIMIT}"),
-    *_storage("mem_storage", f"{_NO_MEMORY}|{_OVER_LIMIT}"),
+    *_storage_rows("disk_storage", f"{_NO_DISK}|{_OVER_LIMIT}"),
+    *_storage_rows("mem_storage", f"{_NO_MEMORY}|{_OVER_LIMIT}"),
     Field(
         "streams",
         absent=0,
@@ -352,10 +373,10 @@ _STORAGE: Final = (
         is_limit=True,
         usage=limits.stream_count,
     ),
-    _consumer_count("consumer", 0, EDIT_ACCOUNT),
-    _ack_pending("max_ack_pending", EDIT_ACCOUNT),
-    _stream_bytes("disk_max_stream_bytes"),
-    _stream_bytes("mem_max_stream_bytes"),
+    _consumer_limit_row("consumer", 0, EDIT_ACCOUNT),
+    _ack_pending_row("max_ack_pending", EDIT_ACCOUNT),
+    _stream_bytes_row("disk_max_stream_bytes"),
+    _stream_bytes_row("mem_max_stream_bytes"),
     Field(
         "max_bytes_required",
         absent=False,
@@ -426,7 +447,8 @@ _MAPPING: Final = (
 )
 
 
-def _capacity(name: str, unit: Unit, errors: str) -> Field:
+def _capacity_row(name: str, unit: Unit, errors: str) -> Field:
+    """Return the table's row for a stream's max_msgs or max_bytes. ``errors`` matches the errors of a full stream."""
     return Field(
         name,
         absent=-1,
@@ -441,7 +463,8 @@ def _capacity(name: str, unit: Unit, errors: str) -> Field:
     )
 
 
-def _feature(name: str, header: str, errors: str) -> Field:
+def _feature_row(name: str, header: str, errors: str) -> Field:
+    """Return the table's row for a stream's switch that allows a ``header``. It restricts a request while it is off."""
     effect = f"The stream refuses a request with a header such as {header}."
     return Field(
         name, absent=False, effect=effect, fix=_ENABLE, restricts=is_off, errors=errors, evidence=writes.seen_headers
@@ -516,8 +539,8 @@ _STREAM: Final = (
         errors=r"message size exceeds maximum|\b10054\b",
         words="max message size",
     ),
-    _capacity("max_msgs", Unit.PLAIN, "maximum messages exceeded"),
-    _capacity("max_bytes", Unit.BYTES, "maximum bytes exceeded|message (is )?too? large"),
+    _capacity_row("max_msgs", Unit.PLAIN, "maximum messages exceeded"),
+    _capacity_row("max_bytes", Unit.BYTES, "maximum bytes exceeded|message (is )?too? large"),
     Field(
         "max_age",
         absent=0,
@@ -569,8 +592,8 @@ _STREAM: Final = (
         fix=_EDIT_STREAM,
         errors="maximum messages per subject exceeded",
     ),
-    _consumer_count("max_consumers", -1, "Raise {name} of the stream"),
-    _ack_pending("consumer_limits.max_ack_pending", "Raise {name} of the stream"),
+    _consumer_limit_row("max_consumers", -1, "Raise {name} of the stream"),
+    _ack_pending_row("consumer_limits.max_ack_pending", "Raise {name} of the stream"),
     Field(
         "consumer_limits.max_ack_pending",
         absent=0,
@@ -621,10 +644,10 @@ _STREAM: Final = (
         words="tags not matched",
     ),
     Field("placement.preferred", absent="", words="preferred server"),
-    _feature("allow_rollup_hdrs", "Nats-Rollup", r"rollup not permitted"),
-    _feature("allow_msg_ttl", "Nats-TTL", r"per-message TTL is disabled|\b10166\b"),
-    _feature("allow_atomic", "Nats-Batch-Id", r"atomic publish is disabled|\b10174\b"),
-    _feature("allow_msg_schedules", "Nats-Schedule", r"message schedules is disabled|\b10188\b"),
+    _feature_row("allow_rollup_hdrs", "Nats-Rollup", r"rollup not permitted"),
+    _feature_row("allow_msg_ttl", "Nats-TTL", r"per-message TTL is disabled|\b10166\b"),
+    _feature_row("allow_atomic", "Nats-Batch-Id", r"atomic publish is disabled|\b10174\b"),
+    _feature_row("allow_msg_schedules", "Nats-Schedule", r"message schedules is disabled|\b10188\b"),
     Field(
         "allow_batched",
         absent=False,
@@ -671,7 +694,8 @@ _OTHER_STREAM: Final = (
 )
 
 
-def _filter(name: str, fix: str) -> Field:
+def _filter_row(name: str, fix: str) -> Field:
+    """Return the table's row for a subject filter of a consumer, a mirror or a source."""
     return Field(
         name,
         operations=_STORED,
@@ -682,8 +706,11 @@ def _filter(name: str, fix: str) -> Field:
     )
 
 
-def _starts(fix: str) -> tuple[Field, Field]:
-    """Return the rows for the point at which a consumer, a mirror or a source begins."""
+def _start_rows(fix: str) -> tuple[Field, Field]:
+    """Return the table's rows for the sequence and the time at which a consumer, a mirror or a source begins.
+
+    Either is suspect if it lies beyond the stream's end or in the future, or if its owner is seen to skip messages.
+    """
     effect = "It skips all earlier messages."
     is_skipping = both(delivery.is_in_question, delivery.skips_messages)
     return (
@@ -714,13 +741,14 @@ _NEW_COPY: Final = (
 )
 
 _ORIGIN: Final = (
-    *_starts(_NEW_COPY),
-    _filter("filter_subject", _NEW_COPY),
-    _filter("subject_transforms", _NEW_COPY),
+    *_start_rows(_NEW_COPY),
+    _filter_row("filter_subject", _NEW_COPY),
+    _filter_row("subject_transforms", _NEW_COPY),
 )
 
 
-def _pull_limit(name: str, unit: Unit, errors: str) -> Field:
+def _pull_limit_row(name: str, unit: Unit, errors: str) -> Field:
+    """Return the table's row for a limit that a consumer sets on each pull. ``errors`` matches its refusal."""
     return Field(
         name,
         absent=0,
@@ -766,9 +794,9 @@ _CONSUMER: Final = (
         errors="exceeded max ?waiting|max ?waiting exceeded",
         usual=512,
     ),
-    *_starts(_NEW_CONSUMER),
-    _filter("filter_subject", _EDIT_CONSUMER),
-    _filter("filter_subjects", _EDIT_CONSUMER),
+    *_start_rows(_NEW_CONSUMER),
+    _filter_row("filter_subject", _EDIT_CONSUMER),
+    _filter_row("filter_subjects", _EDIT_CONSUMER),
     Field(
         "filter_subject",
         effect="A work queue allows one consumer for each subject. One without a filter has all subjects.",
@@ -897,9 +925,9 @@ _CONSUMER: Final = (
         restricts=is_positive,
         is_suspect=below(NANOSECONDS),
     ),
-    _pull_limit("max_batch", Unit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
-    _pull_limit("max_expires", Unit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
-    _pull_limit("max_bytes", Unit.BYTES, "exceeded max ?(request)? ?max ?bytes"),
+    _pull_limit_row("max_batch", Unit.PLAIN, "exceeded max ?(request)? ?batch|max ?batch exceeded"),
+    _pull_limit_row("max_expires", Unit.NANOSECONDS, "exceeded max ?(request)? ?expires"),
+    _pull_limit_row("max_bytes", Unit.BYTES, "exceeded max ?(request)? ?max ?bytes"),
     Field(
         "priority_groups",
         operations=frozenset({Operation.CONSUME}),
@@ -922,7 +950,8 @@ _CONSUMER: Final = (
 _EDIT_SERVERS: Final = "Raise {name} in nats.config on all nodes"
 
 
-def _server_storage(name: str, errors: str) -> Field:
+def _server_storage_row(name: str, errors: str) -> Field:
+    """Return the table's row for a server's limit of disk or memory storage. ``errors`` matches its refusal."""
     return Field(
         name,
         effect="Each replica on the server takes its max_bytes in full, or else its size.",
@@ -937,8 +966,8 @@ def _server_storage(name: str, errors: str) -> Field:
 
 
 _SERVER: Final = (
-    _subscriptions("max_subscriptions", _EDIT_SERVERS, zero_is_none=True),
-    _payload("max_payload", 1024**2, _EDIT_SERVERS, usual=1024**2),
+    _subscription_limit_row("max_subscriptions", _EDIT_SERVERS, zero_is_none=True),
+    _payload_limit_row("max_payload", 1024**2, _EDIT_SERVERS, usual=1024**2),
     Field(
         "max_control_line",
         absent=4096,
@@ -994,10 +1023,10 @@ _SERVER: Final = (
         restricts=below(64 * 1024**2),
         errors="slow consumer(?!.{0,20}dropped)",
     ),
-    _server_storage("jetstream.max_file", rf"insufficient storage|\b10047\b|{_OVER_LIMIT} for server"),
-    _server_storage("jetstream.max_mem", _NO_MEMORY),
-    replace(_consumer_count("jetstream.limits.default_max_consumers", 0, _EDIT_SERVERS), usual=1000),
-    _ack_pending("jetstream.limits.max_ack_pending", _EDIT_SERVERS),
+    _server_storage_row("jetstream.max_file", rf"insufficient storage|\b10047\b|{_OVER_LIMIT} for server"),
+    _server_storage_row("jetstream.max_mem", _NO_MEMORY),
+    replace(_consumer_limit_row("jetstream.limits.default_max_consumers", 0, _EDIT_SERVERS), usual=1000),
+    _ack_pending_row("jetstream.limits.max_ack_pending", _EDIT_SERVERS),
     Field(
         "jetstream.limits.max_request_batch",
         absent=0,
@@ -1039,28 +1068,30 @@ _SERVER: Final = (
 _EDIT_HEADER: Final = "Correct or remove this header in the client"
 
 
-def _header(name: str, words: str, effect: str, unit: Unit = Unit.PLAIN) -> Field:
+def _header_row(name: str, words: str, effect: str, unit: Unit = Unit.PLAIN) -> Field:
     return Field(name, effect=effect, fix=_EDIT_HEADER, unit=unit, words=words)
 
 
 _HEADERS: Final = (
-    _header("Nats-Expected-Stream", r"expected stream does not|\b10060\b", "It must name the stream of the subject."),
-    _header(
+    _header_row(
+        "Nats-Expected-Stream", r"expected stream does not|\b10060\b", "It must name the stream of the subject."
+    ),
+    _header_row(
         "Nats-Expected-Last-Subject-Sequence",
         r"wrong last sequence|\b(10071|10164)\b",
         "It must match the subject's last sequence number. Use 0 for a subject without messages.",
     ),
-    _header(
+    _header_row(
         "Nats-Expected-Last-Sequence",
         r"wrong last sequence|\b(10071|10164)\b",
         "It must be the last sequence of the stream.",
     ),
-    _header(
+    _header_row(
         "Nats-Expected-Last-Subject-Sequence-Subject",
         r"missing sequence for expected last sequence|\b10193\b",
         "It needs Nats-Expected-Last-Subject-Sequence too.",
     ),
-    _header(
+    _header_row(
         "Nats-Expected-Last-Msg-Id",
         r"wrong last msg ID|\b10070\b",
         "It must be the Nats-Msg-Id of the last message of the stream.",
@@ -1094,20 +1125,26 @@ _HEADERS: Final = (
         is_suspect=writes.is_short_ttl,
         words=r"per-message TTL|\b10165\b",
     ),
-    _header("Nats-Incr", r"counter (increment is invalid|has payload)", "It must be a number, without a payload."),
-    _header("Nats-Batch-Id", r"atomic publish (batch ID|is disabled)", "It names a batch of messages."),
-    _header("Nats-Batch-Sequence", r"atomic publish (sequence|batch is incomplete)", "It counts from 1 in a batch."),
-    _header("Nats-Batch-Commit", "atomic publish batch commit", "It must be 1 or eob."),
-    _header("Nats-Schedule", r"schedules pattern", "It must be a time, an interval or a cron pattern."),
-    _header("Nats-Schedule-Target", "schedules target", "It must be another subject of the stream."),
-    _header("Nats-Schedule-TTL", "schedules invalid per-message TTL", "It must be a duration of at least a second."),
-    _header("Nats-Schedule-Rollup", "schedules invalid rollup", "It must be sub."),
-    _header("Nats-Schedule-Source", "schedules source", "It must be a subject of the stream."),
-    _header("Nats-Schedule-Time-Zone", "schedules time zone", "It must name a time zone."),
-    _header("Nats-Scheduler", "schedules invalid scheduler", "It must be the subject of a schedule."),
-    _header("Nats-Schedule-Next", "schedules invalid scheduler", "It is for servers, or ends a schedule with purge."),
-    _header("Nats-Stream-Source", "stream source header is not allowed", "Only servers may set it."),
-    _header("Nats-Required-Api-Level", r"minimum api level|\b10185\b", "These servers have a lower level."),
+    _header_row("Nats-Incr", r"counter (increment is invalid|has payload)", "It must be a number, without a payload."),
+    _header_row("Nats-Batch-Id", r"atomic publish (batch ID|is disabled)", "It names a batch of messages."),
+    _header_row(
+        "Nats-Batch-Sequence", r"atomic publish (sequence|batch is incomplete)", "It counts from 1 in a batch."
+    ),
+    _header_row("Nats-Batch-Commit", "atomic publish batch commit", "It must be 1 or eob."),
+    _header_row("Nats-Schedule", r"schedules pattern", "It must be a time, an interval or a cron pattern."),
+    _header_row("Nats-Schedule-Target", "schedules target", "It must be another subject of the stream."),
+    _header_row(
+        "Nats-Schedule-TTL", "schedules invalid per-message TTL", "It must be a duration of at least a second."
+    ),
+    _header_row("Nats-Schedule-Rollup", "schedules invalid rollup", "It must be sub."),
+    _header_row("Nats-Schedule-Source", "schedules source", "It must be a subject of the stream."),
+    _header_row("Nats-Schedule-Time-Zone", "schedules time zone", "It must name a time zone."),
+    _header_row("Nats-Scheduler", "schedules invalid scheduler", "It must be the subject of a schedule."),
+    _header_row(
+        "Nats-Schedule-Next", "schedules invalid scheduler", "It is for servers, or ends a schedule with purge."
+    ),
+    _header_row("Nats-Stream-Source", "stream source header is not allowed", "Only servers may set it."),
+    _header_row("Nats-Required-Api-Level", r"minimum api level|\b10185\b", "These servers have a lower level."),
     Field(
         "Nats-Trace-Only",
         operations=_WRITE,

@@ -28,7 +28,7 @@ def _filters(setting: Setting) -> list[str]:
 
 
 def selects_no_subject(setting: Setting) -> bool:
-    """Hold for filters that match no subject under which their stream stores messages."""
+    """Tell whether the filters match no subject under which their stream stores messages."""
     stream = setting.owner.stream
     stored = stored_subjects(stream.config) if stream else None
     if stored is None:
@@ -58,21 +58,23 @@ def _taken_messages(setting: Setting) -> int | None:
 
 
 def skips_messages(setting: Setting) -> bool:
-    """Hold if a consumer or a copy has none of the messages of its stream, or is new and lacks some of them."""
+    """Tell whether a consumer or a mirror has none of its stream's messages, or is new and lacks some of them."""
     state = state_of(setting)
-    taken = _taken_messages(setting)
-    if state is None or taken is None or taken >= state.messages:
+    taken_count = _taken_messages(setting)
+    if state is None or taken_count is None or taken_count >= state.messages:
         return False
     consumer = setting.owner.consumer
-    copy = retention.led_state(setting.context.stream)
-    created_at = consumer.created.timestamp() if consumer and consumer.created else 0.0
-    if consumer is None and copy is not None:
-        created_at = copy.created_at
-    return not taken or setting.context.cluster.observed_at - created_at < RECENT_SECONDS
+    if consumer is not None:
+        created_at = consumer.created.timestamp() if consumer.created else 0.0
+    else:
+        mirror_state = retention.led_state(setting.context.stream)
+        created_at = mirror_state.created_at if mirror_state is not None else 0.0
+    is_new = setting.context.cluster.observed_at - created_at < RECENT_SECONDS
+    return not taken_count or is_new
 
 
 def skips_all_messages(setting: Setting) -> bool:
-    """Hold if a consumer or a copy has none of the messages of its stream."""
+    """Tell whether a consumer or a copy has none of the messages of its stream."""
     return skips_messages(setting) and not _taken_messages(setting)
 
 
@@ -86,23 +88,23 @@ def skipped_messages(setting: Setting) -> str:
 
 
 def is_beyond_stream(setting: Setting) -> bool:
-    """Hold for a start sequence that is later than the next message of the stream."""
+    """Tell whether a start sequence is later than the next message of the stream."""
     state = state_of(setting)
     return state is not None and setting.number > state.last_sequence + 1
 
 
 def is_named(setting: Setting) -> bool:
-    """Hold for an owner that the complaint names."""
+    """Tell whether the complaint names the setting's owner."""
     return setting.owner.involvement is Involvement.CERTAIN and not setting.owner.is_request
 
 
 def is_in_question(setting: Setting) -> bool:
-    """Hold for an owner that the complaint names, and after an error for any: healthy watchers skip messages too."""
+    """Tell whether the complaint names the setting's owner, or has an error. Healthy watchers skip messages too."""
     return is_named(setting) or has_error(setting)
 
 
 def is_existing(setting: Setting) -> bool:
-    """Hold for a consumer that exists, other than the one that the client requests."""
+    """Tell whether the setting's consumer exists, and is not the one that the client requests."""
     consumer = setting.owner.consumer
     return consumer is not None and consumer.name != setting.context.complaint.consumer
 
@@ -114,35 +116,39 @@ def filters_of_consumer(setting: Setting) -> str:
 
 
 def ignores_acknowledgements(setting: Setting) -> bool:
-    """Hold for a consumer with the ack_policy none."""
+    """Tell whether a consumer has the ack_policy none."""
     return setting.owner.get("ack_policy") in {None, "none"}
 
 
 def needs_acknowledgements(setting: Setting) -> bool:
-    """Hold for a consumer that waits for acknowledgements."""
+    """Tell whether a consumer waits for acknowledgements."""
     return not ignores_acknowledgements(setting)
 
 
 def has_backlog(setting: Setting) -> bool:
-    """Hold for a consumer with messages that it has not delivered."""
+    """Tell whether a consumer's leader reports messages that the consumer has not delivered."""
     consumer = setting.owner.consumer
     return consumer is not None and not consumer.is_of_follower and consumer.num_pending > 0
 
 
 def is_durable_watcher(setting: Setting) -> bool:
-    """Hold for a durable name of a push consumer of a bucket that does not wait for acknowledgements."""
+    """Tell whether a durable consumer watches a bucket: it pushes, and does not wait for acknowledgements."""
     is_watcher = is_bucket(setting) and setting.owner.get("deliver_subject") and ignores_acknowledgements(setting)
     return bool(setting.value and is_watcher)
 
 
 def is_unbound(setting: Setting) -> bool:
-    """Hold for a push consumer without a subscriber."""
+    """Tell whether a push consumer's leader reports that it has no subscriber."""
     consumer = setting.owner.consumer
     return consumer is not None and not consumer.is_of_follower and not consumer.push_bound
 
 
 def is_push_in_conflict(setting: Setting) -> bool:
-    """Hold for a push consumer, and for a pull consumer if the error is that it is one."""
+    """Tell whether a consumer's deliver_subject, or the lack of one, conflicts with what the client tries.
+
+    After an error that it is already bound, a push consumer must have a subscriber. Otherwise any push consumer is
+    in conflict, and a pull consumer if the error is that it is one.
+    """
     error = setting.context.complaint.error
     if re.search(r"(?i)already bound|duplicate subscription", error):
         return bool(clients_in(setting.context.live.readers)) or bool(setting.value and not is_unbound(setting))
@@ -156,13 +162,13 @@ def readers(setting: Setting) -> str:
 
 
 def waits_for_acknowledgements(setting: Setting) -> bool:
-    """Hold if a consumer has further messages, and as many unacknowledged ones as it allows."""
+    """Tell whether a consumer has further messages, and as many unacknowledged ones as it allows."""
     consumer = setting.owner.consumer
     return consumer is not None and has_backlog(setting) and consumer.num_ack_pending >= setting.number
 
 
 def has_too_many_pulls(setting: Setting) -> bool:
-    """Hold if a consumer has as many waiting pulls as it allows, or had while further ones came during `--listen`."""
+    """Tell whether a consumer has as many waiting pulls as it allows, or had while more came during `--listen`."""
     consumer = setting.owner.consumer
     listened = setting.context.live.listened
     if consumer is None:
@@ -173,7 +179,7 @@ def has_too_many_pulls(setting: Setting) -> bool:
 
 
 def limits_waiting_consumer(setting: Setting) -> bool:
-    """Hold if the named consumer has this small max_batch, a backlog, and no waiting pull."""
+    """Tell whether the named consumer has this small max_batch, a backlog, and no waiting pull."""
     for consumer in items_of(consumers_of(setting.context)):
         if consumer.name == setting.context.complaint.consumer and consumer.config.get("max_batch") == setting.value:
             return bool(consumer.num_pending) and not consumer.num_waiting and setting.number < _SMALL_BATCH
@@ -181,14 +187,14 @@ def limits_waiting_consumer(setting: Setting) -> bool:
 
 
 def cuts_batches(setting: Setting) -> bool:
-    """Hold if a consumer has a backlog and no waiting pull, and allows fewer unacknowledged messages than a batch."""
+    """Tell whether a consumer has a backlog, no waiting pull, and a max_ack_pending below a small batch."""
     consumer = setting.owner.consumer
     is_idle = consumer is not None and not (consumer.num_waiting or consumer.push_bound)
     return is_idle and has_backlog(setting) and setting.number < _SMALL_BATCH
 
 
 def has_redelivered(setting: Setting) -> bool:
-    """Hold for a consumer that has delivered some of its unacknowledged messages again."""
+    """Tell whether a consumer has delivered some of its unacknowledged messages again."""
     consumer = setting.owner.consumer
     return consumer is not None and consumer.num_redelivered > 0
 
@@ -202,18 +208,18 @@ def redeliveries(setting: Setting) -> str:
 
 
 def has_given_up(setting: Setting) -> bool:
-    """Hold if a consumer has used up the deliveries of a message. That counts as redelivered, but not as pending."""
+    """Tell whether a consumer has used up the deliveries of a message, and so has given it up."""
     consumer = setting.owner.consumer
     return consumer is not None and consumer.has_given_up
 
 
 def is_consumer_missing(setting: Setting) -> bool:
-    """Hold if the complaint names a consumer that the stream does not have."""
+    """Tell whether the complaint names a consumer that the stream does not have."""
     name = setting.context.complaint.consumer
     return bool(name) and all(consumer.name != name for consumer in items_of(consumers_of(setting.context)))
 
 
 def starts_early(setting: Setting) -> bool:
-    """Hold for a backoff whose first wait is less than a second."""
+    """Tell whether the first wait of a backoff is less than a second."""
     waits = setting.value if isinstance(setting.value, list) else []
     return bool(waits) and isinstance(waits[0], int) and waits[0] < NANOSECONDS

@@ -31,7 +31,7 @@ def stream_count(setting: Setting) -> int | None:
 
 
 def consumer_count(setting: Setting) -> int | None:
-    """Return the number of consumers of the request's stream. Each limit of consumers is one for a stream."""
+    """Return the number of consumers of the request's stream. Every limit of consumers applies to one stream."""
     state = retention.led_state(setting.context.stream)
     return state.consumers if state else None
 
@@ -46,17 +46,23 @@ def names_of_consumers(setting: Setting) -> str:
 
 
 def _taken_bytes(setting: Setting) -> Iterator[tuple[int, str]]:
-    """Yield the bytes that each stream takes of a storage limit, with its name and the way in which it does."""
-    is_tier = "tiered_limits" in setting.owner.prefix
+    """Yield the bytes that each stream takes of a storage limit, and a label such as ``ORDERS (1 GiB reserved)``.
+
+    A stream takes its max_bytes in full, or else its size. A stream that takes nothing is omitted.
+    """
+    is_limit_of_tier = "tiered_limits" in setting.owner.prefix
+    is_disk_limit = "disk" in setting.field.name
     for stream in _streams_of_limit(setting):
-        if stream.config.is_file != ("disk" in setting.field.name):
+        if stream.config.is_file != is_disk_limit:
             continue
         stored = stream.state.stored_bytes if stream.state else 0
         reserved = retention.number(stream.config, "max_bytes")
         # the limit of a tier is for one replica
-        size = max(stored, reserved) * (1 if is_tier else stream.config.num_replicas)
+        counted_replicas = 1 if is_limit_of_tier else stream.config.num_replicas
+        size = max(stored, reserved) * counted_replicas
         if size:
-            yield size, f"{stream.name} ({size_words(size)} {'reserved' if reserved > stored else 'used'})"
+            kind_of_use = "reserved" if reserved > stored else "used"
+            yield size, f"{stream.name} ({size_words(size)} {kind_of_use})"
 
 
 def account_bytes(setting: Setting) -> int | None:
@@ -69,13 +75,16 @@ def account_bytes(setting: Setting) -> int | None:
 
 
 def _requested_bytes(setting: Setting) -> tuple[int, int]:
-    """Return the replicas and the max_bytes of a new stream that the client was seen to declare."""
+    """Return the replicas and the max_bytes of a new stream that the client was seen to declare; 0, 0 without one."""
     declaration = declaration_in(setting.context)
     if declaration is None or not declaration.is_of_stream or setting.context.stream is not None:
         return 0, 0
-    replicas = declaration.config.get("num_replicas")
-    size = declaration.config.get("max_bytes")
-    return max(1, replicas) if isinstance(replicas, int) else 1, max(0, size) if isinstance(size, int) else 0
+    # a client can send any JSON
+    declared_replicas = declaration.config.get("num_replicas")
+    declared_bytes = declaration.config.get("max_bytes")
+    replicas = max(1, declared_replicas) if isinstance(declared_replicas, int) else 1
+    max_bytes = max(0, declared_bytes) if isinstance(declared_bytes, int) else 0
+    return replicas, max_bytes
 
 
 def largest_streams(setting: Setting) -> str:
@@ -92,7 +101,10 @@ def requested_size(setting: Setting) -> str:
 
 
 def is_storage_in_question(setting: Setting) -> bool:
-    """Hold for a limit of the kind of storage that the request uses. Without a stream, the error decides."""
+    """Tell whether a limit is for the kind of storage, disk or memory, that the request uses.
+
+    The declaration that was seen decides, else the existing stream, else the error.
+    """
     is_of_disk = "disk" in setting.field.name
     declaration = declaration_in(setting.context)
     if declaration is not None and declaration.is_of_stream:
@@ -105,22 +117,25 @@ def is_storage_in_question(setting: Setting) -> bool:
 
 
 def disables_jetstream(setting: Setting) -> bool:
-    """Hold unless the error is that JetStream is not enabled, while the account has the other kind of storage."""
+    """Tell whether a storage limit of 0 fits the error. It does not if JetStream is off despite other storage."""
     has_storage = setting.owner.get("disk_storage") or setting.owner.get("mem_storage")
     return not (has_storage and NOT_ENABLED_FOR_ACCOUNT in setting.context.error.codes)
 
 
 def lacks_storage_of_stream(setting: Setting) -> bool:
-    """Hold for a limit of 0 for the kind of storage that the request's stream has, or for both kinds."""
+    """Tell whether an account's limit is 0 for the kind of storage that the request's stream has.
+
+    Without a stream, the disk limit counts if the account has neither kind.
+    """
     stream = setting.context.stream
     has_neither = not setting.owner.get("disk_storage") and not setting.owner.get("mem_storage")
     is_of_stream = stream is not None and stream.config.is_file == ("disk" in setting.field.name)
-    is_first = stream is None and "disk" in setting.field.name
-    return setting.number == 0 and (is_of_stream or (has_neither and is_first))
+    is_default_kind = stream is None and "disk" in setting.field.name
+    return setting.number == 0 and (is_of_stream or (has_neither and is_default_kind))
 
 
 def lacks_tier(setting: Setting) -> bool:
-    """Hold for tiers without one for the replicas of the request's stream."""
+    """Tell whether an account's tiers lack the one for the number of replicas of the request's stream."""
     stream = setting.context.stream
     return stream is not None and f"R{stream.config.num_replicas}" not in setting.value
 

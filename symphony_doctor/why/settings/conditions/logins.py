@@ -17,14 +17,14 @@ from symphony_doctor.why.settings.model import Setting, value_words
 
 
 def is_early(setting: Setting) -> bool:
-    """Hold for a time that has not come yet, or had not when a server last refused the user."""
+    """Tell whether a JWT is not valid yet, or was not yet valid when a server last refused the user."""
     peer = setting.owner.peer
     was_early = peer and peer.is_refused and peer.start and peer.start.timestamp() < setting.number
     return bool(was_early) or is_future(setting)
 
 
 def excludes_plain_clients(setting: Setting) -> bool:
-    """Hold for connection types without STANDARD, or if the user's latest login was refused all the same."""
+    """Tell whether a user's connection types lack STANDARD, or admitted the doctor but refused the client."""
     peer = setting.owner.peer
     is_refused = peer is not None and peer.is_refused and setting.context.live.user is not None
     has_logged_in = setting.context.live.has_logged_in
@@ -32,17 +32,17 @@ def excludes_plain_clients(setting: Setting) -> bool:
 
 
 def has_not_logged_in(setting: Setting) -> bool:
-    """Hold unless the doctor could log in to the account."""
+    """Tell whether the doctor has not logged in to the account on any node."""
     return not setting.context.live.has_logged_in
 
 
 def has_responses(setting: Setting) -> bool:
-    """Hold for a user that may reply to requests regardless of its other permissions."""
+    """Tell whether a user may reply to requests regardless of its other permissions."""
     return setting.owner.get("resp") is not None
 
 
 def excludes_address(setting: Setting) -> bool:
-    """Hold for source networks, unless one contains the address of the user's latest connection."""
+    """Tell whether a user's source networks may exclude it: none is known to contain its latest address."""
     peer = setting.owner.peer
     networks = setting.value.split(",") if isinstance(setting.value, str) else setting.value
     with suppress(ValueError, TypeError):
@@ -58,7 +58,7 @@ def address_of_client(setting: Setting) -> str:
 
 
 def excludes_now(setting: Setting) -> bool:
-    """Hold for times of day, unless their zone is known and one of them contains the present moment."""
+    """Tell whether a user's times of day may exclude it: none is known to contain the present moment."""
     with suppress(KeyError, TypeError, ValueError, OSError):
         zone = ZoneInfo(setting.owner.get("times_location"))
         now = datetime.fromtimestamp(setting.context.cluster.observed_at, zone).strftime("%H:%M:%S")
@@ -67,7 +67,7 @@ def excludes_now(setting: Setting) -> bool:
 
 
 def is_unknown_zone(setting: Setting) -> bool:
-    """Hold for a time zone that the database of this machine lacks, if it has one."""
+    """Tell whether this machine has a database of time zones, and that lacks the named zone."""
     if setting.value in ("", "UTC", "Local"):
         return False
     zones = available_timezones()
@@ -81,7 +81,7 @@ def zone_of_times(setting: Setting) -> str:
 
 
 def is_forbidden_bearer(setting: Setting) -> bool:
-    """Hold for a bearer token in an account that forbids these."""
+    """Tell whether a user is a bearer token in an account that forbids these."""
     limits = setting.context.live.claims.get(setting.owner.account, {}).get("limits") or {}
     return bool(setting.value and limits.get("disallow_bearer"))
 
@@ -94,7 +94,7 @@ def connection_count(setting: Setting) -> int | None:
 
 
 def has_no_connection_left(setting: Setting) -> bool:
-    """Hold if an account has as many connections as it may."""
+    """Tell whether an account has as many connections as it may."""
     return (connection_count(setting) or 0) >= setting.number
 
 

@@ -22,18 +22,20 @@ _ROUTE_LINE_FACTOR: Final = 16
 
 def _queue_name_bytes(setting: Setting) -> int:
     """Estimate the bytes of the names of all queue groups on the request's subject, on the server that has most."""
-    sizes = [0]
+    estimates = [0]
     for hop in setting.context.live.hops:
         for _, response in answered(hop.subscriptions):
-            listed = response.subscriptions_list
-            names = {subscription.qgroup for subscription in listed} - {""}
-            # a server lists only the first page
-            sizes.append(sum(len(name) + 1 for name in names) * max(response.total, len(listed)) // max(1, len(listed)))
-    return max(sizes)
+            subscriptions = response.subscriptions_list
+            names = {subscription.qgroup for subscription in subscriptions} - {""}
+            listed_bytes = sum(len(name) + 1 for name in names)
+            # a server lists only the first page, so scale that up to all its subscriptions
+            total_count = max(response.total, len(subscriptions))
+            estimates.append(listed_bytes * total_count // max(1, len(subscriptions)))
+    return max(estimates)
 
 
 def overflows_route_line(setting: Setting) -> bool:
-    """Hold if the queue groups of the subject do not fit into a line on a route, and a server has logged that."""
+    """Tell whether the queue groups of the subject do not fit into a line on a route, and a server has logged that."""
     warnings = chain.from_iterable(setting.context.live.warnings.values())
     is_logged = any(is_between_servers(line) and "control line" in line for line in warnings)
     return is_logged and _queue_name_bytes(setting) > _ROUTE_LINE_FACTOR * setting.number
@@ -56,17 +58,20 @@ def _repliers(setting: Setting) -> tuple[int, bool]:
     hop = setting.owner.hop
     if hop is None:
         return 0, False
-    peers = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
-    groups: set[object] = set()
+    peer_by_connection = {(node, peer.cid): peer for node, peer in clients_in(hop.clients)}
+    receivers: set[object] = set()
     for node, subscription in subscriptions_in(hop.subscriptions):
-        if (node, subscription.cid) in peers:
+        connection = (node, subscription.cid)
+        if connection in peer_by_connection:
             # a queue group gets each request once
-            groups.add(subscription.qgroup or (node, subscription.cid))
-    return len(groups), any(peer.in_msgs >= 2 * peer.out_msgs > 0 for peer in peers.values())
+            receivers.add(subscription.qgroup or connection)
+    # a server counts from its own side: ``in_msgs`` are those that the client has sent
+    sends_several = any(peer.in_msgs >= 2 * peer.out_msgs > 0 for peer in peer_by_connection.values())
+    return len(receivers), sends_several
 
 
 def has_several_replies(setting: Setting) -> bool:
-    """Hold if an exported service has several subscribers, or one that sends more messages than it receives."""
+    """Tell whether an exported service has several subscribers, or one that sends more messages than it receives."""
     count, sends_several = _repliers(setting)
     return count > 1 or sends_several
 
@@ -80,32 +85,38 @@ def replies_of_service(setting: Setting) -> str:
 
 
 def passes_one_reply(setting: Setting) -> bool:
-    """Hold for the response type of an export that carries the client's own requests, and only one reply to each."""
+    """Tell whether an export carries the client's own requests, and passes only one reply to each."""
     return setting.value == "Singleton" and not setting.context.complaint.stream
 
 
 def _is_dead_end(setting: Setting, subject: str) -> bool:
-    """Tell whether the request cannot work if it arrives on a subject."""
+    """Tell whether the request cannot work if it ends up on ``subject`` in the account of a mapping.
+
+    That is so if a library expects its own subject unchanged, if the request's stream does not take the subject, or if
+    the servers prove that the subject has no subscriber.
+    """
     context = setting.context
+    account = setting.owner.account
     mapped = setting.owner.mapped
     if mapped is None:
         return False
     # libraries expect the subjects of the API, of buckets and of replies as they are
     if mapped.subject.startswith(("$JS.API.", "$JS.ACK.", "$KV.", "$O.", "_INBOX.")):
         return subject != mapped.subject
-    if context.stream is not None and setting.owner.account == context.stream.account:
+    if context.stream is not None and account == context.stream.account:
         return not takes_subject(context.stream, subject)
-    hops = [hop for hop in context.live.hops if (hop.account, hop.subject) == (setting.owner.account, subject)]
+    hops = [hop for hop in context.live.hops if hop.account == account and hop.subject == subject]
+    # ``subscriptions`` has the response of each server, and is empty if none was asked
     return any(hop.subscriptions and is_proven_unsubscribed(hop) for hop in hops)
 
 
 def applies_here(setting: Setting) -> bool:
-    """Hold for the destination of a mapping, unless it is for another cluster."""
+    """Tell whether the destination of a mapping applies in this cluster, and is not meant for another."""
     return not _is_foreign(setting, setting.owner.get("cluster"))
 
 
 def leads_nowhere(setting: Setting) -> bool:
-    """Hold for the destination of a mapping on which the request cannot work, or that the client's error names."""
+    """Tell whether the request cannot work on a mapping's destination, or the client's error names that subject."""
     mapped = setting.owner.mapped
     if mapped is None:
         return False
@@ -125,7 +136,7 @@ def _drops_rest(mapped: MappedSubject) -> bool:
 
 
 def loses_rest(setting: Setting) -> bool:
-    """Hold if the weights of a mapping add up to less than 100, and the other messages are lost."""
+    """Tell whether the weights of a mapping add up to less than 100, and the other messages are lost."""
     mapped = setting.owner.mapped
     if mapped is None or not _weight_of_rest(mapped):
         return False
@@ -142,13 +153,13 @@ def rest_of_mapping(setting: Setting) -> str:
 
 
 def misses_mapping(setting: Setting) -> bool:
-    """Hold if the request cannot work on the subject that it has without a mapping."""
+    """Tell whether the request cannot work on the subject that it has without a mapping."""
     mapped = setting.owner.mapped
     return mapped is not None and _is_dead_end(setting, mapped.subject)
 
 
 def is_other_cluster(setting: Setting) -> bool:
-    """Hold for the name of a cluster that no server has."""
+    """Tell whether the value is the name of a cluster that no server is in."""
     return _is_foreign(setting, setting.value)
 
 

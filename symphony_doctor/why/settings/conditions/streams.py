@@ -35,18 +35,22 @@ def state_of(setting: Setting) -> StreamState | None:
 
 
 def is_bucket(setting: Setting) -> bool:
-    """Hold for a key-value bucket or an object store."""
+    """Tell whether the setting's stream is a key-value bucket or an object store."""
     stream = setting.owner.stream
     return stream is not None and stream.name.startswith(("KV_", "OBJ_"))
 
 
 def is_not_found(setting: Setting) -> bool:
-    """Hold if the client's error is that a message or a key was not found."""
+    """Tell whether the client's error is that a message or a key was not found."""
     return NO_MESSAGE in setting.context.error.codes
 
 
 def _untaken_subjects(setting: Setting) -> list[str]:
-    """Return the subjects that the client writes, after mappings and imports, and that its stream does not take."""
+    """Return the subjects that the client writes, and that the request's stream does not listen on.
+
+    The list is empty for any other stream, for a mirror or a stream with sources, and if a mapping or an import
+    leads the client's subject to one that the stream takes.
+    """
     context = setting.context
     stream = setting.owner.stream
     if stream is None or stream is not context.stream or stream.config.mirror or stream.config.sources:
@@ -61,7 +65,7 @@ def _untaken_subjects(setting: Setting) -> list[str]:
 
 
 def lacks_subject(setting: Setting) -> bool:
-    """Hold if a stream does not take a subject that the client writes."""
+    """Tell whether a stream does not take a subject that the client writes."""
     return bool(_untaken_subjects(setting))
 
 
@@ -71,7 +75,7 @@ def untaken_subject(setting: Setting) -> str:
 
 
 def drops_unread(setting: Setting) -> bool:
-    """Hold for a retention that removes messages which the client expects to find later."""
+    """Tell whether a stream's retention removes messages which the client expects to find later."""
     state = state_of(setting)
     has_no_interest = setting.value == "interest" and state is not None and not state.consumers
     is_origin = setting.owner.stream is not setting.context.stream
@@ -87,7 +91,7 @@ def consumers_of_queue(setting: Setting) -> str:
 
 
 def has_removed(setting: Setting) -> bool:
-    """Hold if a stream has fewer messages than it has stored."""
+    """Tell whether a stream has fewer messages than it has stored."""
     state = state_of(setting)
     first_sequence = retention.number(state.config, "first_seq") if state else 0
     return state is not None and state.last_sequence - max(0, first_sequence - 1) > state.messages
@@ -102,7 +106,7 @@ def removed_messages(setting: Setting) -> str:
 
 
 def expires_too_soon(setting: Setting) -> bool:
-    """Hold if max_age is short, has emptied the stream, or can have removed a message that was not found."""
+    """Tell whether max_age is short, has emptied the stream, or can have removed a message that was not found."""
     state = state_of(setting)
     if state is None or not has_removed(setting):
         return False
@@ -115,29 +119,36 @@ def expires_too_soon(setting: Setting) -> bool:
 
 
 def pushes_out(setting: Setting) -> bool:
-    """Hold if a stream at this limit removes old messages that a client can still expect."""
+    """Tell whether a stream is at this limit, max_msgs or max_bytes, and has removed messages that a client expects.
+
+    Removing old messages is normal. It is suspect only if hardly any remain, in a bucket, or after "not found".
+    """
     state = state_of(setting)
     if state is None or not has_removed(setting):
         return False
-    # a stream that refuses further messages still removes old ones when its limit is lowered
+    # a stream that refuses further messages has removed old ones only if its limit was lowered
     if retention.refuses_when_full(state.config) and not is_not_found(setting):
         return False
-    is_tiny = state.messages <= 1 or (bool(setting.context.complaint.consumer) and state.messages < _FEW_MESSAGES)
+
     # a stream removes at once a message that is larger than its max_bytes
     fits_no_message = not state.messages and setting.field.unit is Unit.BYTES and setting.number < _LARGE_MESSAGE_BYTES
-    is_reached = retention.reached_limit(state) == setting.field.name or fits_no_message
-    return is_reached and (is_tiny or is_bucket(setting) or is_not_found(setting))
+    is_at_limit = retention.reached_limit(state) == setting.field.name or fits_no_message
+    has_few_for_consumer = bool(setting.context.complaint.consumer) and state.messages < _FEW_MESSAGES
+    has_hardly_any = state.messages <= 1 or has_few_for_consumer
+    return is_at_limit and (has_hardly_any or is_bucket(setting) or is_not_found(setting))
 
 
 def unfits_bucket(setting: Setting) -> bool:
-    """Hold if max_msgs_per_subject is none in a key-value bucket, or limits the chunks of an object."""
+    """Tell whether max_msgs_per_subject is unlimited in a key-value bucket, or limits the chunks of an object."""
     stream = setting.owner.stream
     name = stream.name if stream else ""
-    return setting.number < 1 if name.startswith("KV_") else name.startswith("OBJ_") and setting.number > 0
+    if name.startswith("KV_"):
+        return setting.number < 1
+    return name.startswith("OBJ_") and setting.number > 0
 
 
 def cuts_subjects(setting: Setting) -> bool:
-    """Hold if a limit for each subject has removed messages that were not found, or leaves a consumer only a few."""
+    """Tell whether a limit for each subject has removed messages that were not found, or leaves a consumer few."""
     state = state_of(setting)
     # a queue lacks the messages that were acknowledged
     if state is None or retention.removes_acknowledged(state.config):
@@ -147,12 +158,12 @@ def cuts_subjects(setting: Setting) -> bool:
 
 
 def limits_subjects(setting: Setting) -> bool:
-    """Hold if max_msgs_per_subject is a limit that the client does not know as the history of its bucket."""
+    """Tell whether max_msgs_per_subject is a limit that the client does not know as the history of its bucket."""
     return unfits_bucket(setting) or (is_positive(setting) and not is_bucket(setting))
 
 
 def is_smaller_than_origin(setting: Setting) -> bool:
-    """Hold if the average message in the origin of a mirror or a source is larger than a limit."""
+    """Tell whether the average message in the origin of a mirror or a source is larger than a limit."""
     stream = setting.owner.stream
     for origin in origins_of(stream):
         state = retention.led_state(origin_stream(setting.context, stream, origin)) if stream else None
@@ -163,34 +174,41 @@ def is_smaller_than_origin(setting: Setting) -> bool:
 
 
 def hides_messages(setting: Setting) -> bool:
-    """Hold for the destination of a transform under which readers do not look for the messages.
+    """Tell whether a stream's subject transform stores messages under subjects where readers do not look for them.
 
-    That is so in a bucket, after "not found", if it merges all subjects, or if the named consumer filters the old ones.
+    That is so in a bucket, after "not found", if the destination merges all subjects into one, or if the named
+    consumer filters for the subjects from before the transform.
     """
     context = setting.context
     stream = setting.owner.stream
-    if stream is None or is_bucket(setting) or is_not_found(setting) or not re.search(r"[*>$]|\{\{", setting.value):
-        return stream is not None
+    if stream is None:
+        return False
+    if is_bucket(setting) or is_not_found(setting):
+        return True
+    has_placeholder = re.search(r"[*>$]|\{\{", setting.value)
+    if not has_placeholder:
+        return True
+
     for consumer in items_of(consumers_of(context)):
         if consumer.name == context.complaint.consumer:
-            is_missed = not any_overlap(consumer.filters, stored_subjects(stream.config) or (">",))
-            return is_missed and any_overlap(consumer.filters, own_subjects(stream.config))
+            selects_stored = any_overlap(consumer.filters, stored_subjects(stream.config) or (">",))
+            return not selects_stored and any_overlap(consumer.filters, own_subjects(stream.config))
     return False
 
 
 def gets_directly(setting: Setting) -> bool:
-    """Hold if the subject or the error of the complaint is that of a direct get."""
+    """Tell whether the subject or the error of the complaint is that of a direct get."""
     complaint = setting.context.complaint
     return ".DIRECT.GET." in f"{complaint.subject} {complaint.error}".upper()
 
 
 def may_get_directly(setting: Setting) -> bool:
-    """Hold if a read of a key has had no responders."""
+    """Tell whether a read of a key has had no responders."""
     return bool(setting.context.complaint.entry) and setting.context.error.first_link == "subscriber"
 
 
 def exceeds_nodes(setting: Setting) -> bool:
-    """Hold for more replicas than the cluster has nodes."""
+    """Tell whether a stream has more replicas than the cluster has nodes."""
     return setting.number > setting.context.cluster.size > 0
 
 
@@ -200,7 +218,7 @@ def size_of_cluster(setting: Setting) -> str:
 
 
 def lacks_tagged_nodes(setting: Setting) -> bool:
-    """Hold for placement tags that fewer servers have than the stream has replicas."""
+    """Tell whether fewer servers have a stream's placement tags than the stream has replicas."""
     if not isinstance(setting.value, list):
         return False
     wanted = {str(tag).lower() for tag in setting.value}

@@ -11,22 +11,22 @@ from symphony_doctor.why.settings.model import Condition, Setting
 
 
 def always(_: Setting) -> bool:
-    """Hold for each setting."""
+    """Return true for every setting."""
     return True
 
 
 def is_limited(setting: Setting) -> bool:
-    """Hold for a limit of which only -1 means none."""
+    """Tell whether a limit is set, for a field in which only -1 means no limit."""
     return setting.number >= 0
 
 
 def is_positive(setting: Setting) -> bool:
-    """Hold for a limit of which both 0 and -1 mean none."""
+    """Tell whether a limit is set, for a field in which both 0 and -1 mean no limit."""
     return setting.number > 0
 
 
 def is_off(setting: Setting) -> bool:
-    """Hold for false, 0 and empty values."""
+    """Tell whether the value is false, 0 or empty."""
     return not setting.value
 
 
@@ -46,13 +46,13 @@ def either(first: Condition, second: Condition) -> Condition:
 
 
 def is_past(setting: Setting) -> bool:
-    """Hold for a time that has passed."""
+    """Tell whether the value is a time that has passed."""
     moment = _unix_time(setting.value)
     return moment is not None and moment <= setting.context.cluster.observed_at
 
 
 def is_future(setting: Setting) -> bool:
-    """Hold for a time that has not come yet."""
+    """Tell whether the value is a time that has not come yet."""
     moment = _unix_time(setting.value)
     return moment is not None and moment > setting.context.cluster.observed_at
 
@@ -67,7 +67,7 @@ def _unix_time(value: object) -> float | None:
 
 
 def has_error(setting: Setting) -> bool:
-    """Hold if the client has reported an error."""
+    """Tell whether the client has reported an error."""
     return bool(setting.context.complaint.error)
 
 
@@ -77,15 +77,15 @@ def has_error_about(words: str) -> Condition:
 
 
 def has_timed_out(setting: Setting) -> bool:
-    """Hold if the client's error is a timeout."""
+    """Tell whether the client's error is a timeout."""
     return re.search(r"(?i)time ?out|timed out|deadline exceeded", setting.context.complaint.error) is not None
 
 
 def is_about_client(setting: Setting) -> bool:
-    """Hold unless the error is a line of a server's log about a connection to another server."""
+    """Tell whether the error can be a client's: it is not a log line about a connection between servers."""
     return not is_between_servers(setting.context.complaint.error)
 
 
 def has_no_error(setting: Setting) -> bool:
-    """Hold if the client has reported no error."""
+    """Tell whether the client has reported no error."""
     return not has_error(setting)

@@ -27,12 +27,12 @@ def _duplicate_count(setting: Setting) -> int:
 
 
 def has_only_duplicates(setting: Setting) -> bool:
-    """Hold if each response to a write with an ID was "duplicate"."""
+    """Tell whether each response to a write with an ID was "duplicate"."""
     return {write.response for write in _writes(setting)} - {""} == {DUPLICATE}
 
 
 def has_duplicates(setting: Setting) -> bool:
-    """Hold if at least half of the writes with an ID are duplicates, or the stream stored none of them."""
+    """Tell whether at least half of the writes with an ID are duplicates, or the stream stored none of them."""
     is_unanswered = not any(write.response for write in _writes(setting))
     has_stored_none = is_unanswered and has_no_error(setting) and stored_while_listening(setting.context) == 0
     return 2 * _duplicate_count(setting) >= len(_writes(setting)) or has_stored_none
@@ -60,10 +60,10 @@ def seen_headers(setting: Setting) -> str:
 
 
 def rolls_up_stream(setting: Setting) -> bool:
-    """Hold for a rollup that removes all other messages of the stream."""
+    """Tell whether a rollup header removes all other messages of the stream."""
     return str(setting.value).lower() == "all"
 
 
 def is_short_ttl(setting: Setting) -> bool:
-    """Hold for a TTL of a few seconds."""
+    """Tell whether a TTL header gives the message only a few seconds."""
     return 0 < ttl_seconds(str(setting.value)) <= SHORT_LIFETIME / NANOSECONDS
