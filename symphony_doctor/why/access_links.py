@@ -19,13 +19,14 @@ from symphony_doctor.why.clients import recently_disconnected, refused_invalid_j
 from symphony_doctor.why.context import (
     Note,
     RequestContext,
-    failed,
-    gaps,
-    nearest,
-    possible,
-    unchecked,
+    fault_note,
+    gap_notes,
+    note_that_no,
+    possible_cause,
+    suggest_names,
     unchecked_gaps,
-    unseen,
+    unchecked_note,
+    unseen_note,
 )
 from symphony_doctor.why.inquiry import NO_USER
 from symphony_doctor.why.responses import clients_in
@@ -42,7 +43,7 @@ def account_link(context: RequestContext) -> Iterator[Note]:
     if not account_key:
         stream_accounts = [context.account_name(stream.account) for stream in context.complaint.streams(cluster)]
         choices = f" with one of {first_few(stream_accounts, 3)}" if stream_accounts else ""
-        yield unseen(f"account was named; use --account{choices}")
+        yield note_that_no(f"account was named; use --account{choices}")
         return
 
     yield from context.link_notes("account")
@@ -69,11 +70,11 @@ def _unknown_account(context: RequestContext) -> Note:
     """Return the fault that no node has the account, with the most similar keys or names."""
     key_or_name = context.complaint.account
     cluster = context.cluster
-    unread_nodes = gaps((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
+    unread_nodes = gap_notes((node.name, node.accounts) for node in cluster.nodes if not node.is_down)
     no_node = "No node that was read" if unread_nodes else "No node"
     candidates = [other.key if is_account_key(key_or_name) else other.name for other in cluster.accounts]
     fix = "Check the name. If the account is new, push its JWT (`nsc push`)"
-    return failed(f"{no_node} has an account {key_or_name}", fix, nearest(key_or_name, candidates))
+    return fault_note(f"{no_node} has an account {key_or_name}", fix, suggest_names(key_or_name, candidates))
 
 
 def _account_on_nodes(context: RequestContext) -> Iterator[Note]:
@@ -91,15 +92,15 @@ def _account_on_nodes(context: RequestContext) -> Iterator[Note]:
         state = loaded_state_by_node.get(node.name)
         has_logged_in = context.live.logins.get(node.name, NOT_TRIED).is_passed
         if state and state.expired:
-            yield failed(f"Account {name} has expired or was deleted", "Reissue and push its JWT", node=node.name)
+            yield fault_note(f"Account {name} has expired or was deleted", "Reissue and push its JWT", node=node.name)
         elif state and state.jetstream_enabled:
             yield Note(f"{name} is known, with JetStream", node.name)
         elif state or account_key in items_of(node.accounts) or has_logged_in:
             yield Note(f"{name} is known", node.name)
         elif isinstance(node.accounts, Missing):
-            yield unseen(node.accounts, node.name)
+            yield unseen_note(node.accounts, node.name)
         else:
-            yield unseen(f"JWT of {name}", node.name)
+            yield unseen_note(f"JWT of {name}", node.name)
 
 
 def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
@@ -119,17 +120,17 @@ def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
 
     if complaint.account == system_account(cluster):
         title = f"{context.account_name()} is the system account, which has no JetStream"
-        yield failed(title, "Use a user of another account")
+        yield fault_note(title, "Use a user of another account")
     elif stored_account and stored_account.token.grants_jetstream is False:
         yield from context.finding_notes("AC004")
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
         detail = "It has neither limits.disk_storage nor limits.mem_storage."
-        yield failed(f"The JWT of account {context.account_name()} does not allow JetStream", fix, detail)
+        yield fault_note(f"The JWT of account {context.account_name()} does not allow JetStream", fix, detail)
     elif account_storage.lacks_jetstream(context):
         # a server has just refused JetStream, although no stored JWT is known to forbid it
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it to all servers"
         detail = "The server's JWT of it has no disk_storage or mem_storage. Retries help only if a newer one comes."
-        yield failed(f"JetStream is not enabled for account {context.account_name()}", fix, detail)
+        yield fault_note(f"JetStream is not enabled for account {context.account_name()}", fix, detail)
     else:
         yield from account_storage.judge_storage(context)
 
@@ -149,7 +150,7 @@ def login_link(context: RequestContext) -> Iterator[Note]:
     if live.logins:
         yield from _untried_logins(context)
     else:
-        yield unseen(NO_USER)
+        yield unseen_note(NO_USER)
 
 
 def _refused_client_logins(context: RequestContext) -> Iterator[Note]:
@@ -164,7 +165,7 @@ def _refused_client_logins(context: RequestContext) -> Iterator[Note]:
             yield _refused_user_note(context, user, node, f"The server refused {peer.label}.", is_sure=is_sure)
     for node, peer, fault in refused_invalid_jwts(context):
         title = f"The user JWT of {peer.label} is not valid"
-        yield failed(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_sure)
+        yield fault_note(title, "Reissue the user", f"{capitalised(fault)}.", node, is_sure=is_sure)
 
     if context.complaint.account and is_sure:
         # the last refused user that belongs to no known account may have been meant for this one
@@ -191,7 +192,7 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
         yield Note(f"{name} can log in", node)
     elif limit_error:
         title = f"A login gets the error {failure.detail}"
-        yield failed(title, limit_error.advice, f"Usual cause: {limit_error.cause}.", node)
+        yield fault_note(title, limit_error.advice, f"Usual cause: {limit_error.cause}.", node)
     elif failure.reason is Reason.CREDENTIALS_REFUSED and user:
         yield from _explain_refused_credentials(context, user, node)
     elif attempt.is_fault and failure.reason is not Reason.TIMED_OUT:
@@ -200,9 +201,9 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
         yield from context.finding_notes("ID001", "ID004", "ID007")
         yield from context.finding_notes("SV003", only_errors=True)
         yield from context.finding_notes("SV009")
-        yield failed(f"A login fails: {failure.why}", "Check the log of this node", node=node)
+        yield fault_note(f"A login fails: {failure.why}", "Check the log of this node", node=node)
     else:
-        yield unseen(failure, node)
+        yield unseen_note(failure, node)
 
 
 def _explain_refused_credentials(context: RequestContext, user: Jwt, node: str) -> Iterator[Note]:
@@ -229,7 +230,7 @@ def _untried_logins(context: RequestContext) -> Iterator[Note]:
     yield from unchecked_gaps(context.live.closed.items())
     for node in context.cluster.nodes:
         if not node.is_down and node.name not in context.live.logins:
-            yield unchecked("no login was tried, because the account may be near its connection limit", node.name)
+            yield unchecked_note("no login was tried, because the account may be near its connection limit", node.name)
 
 
 def _refused_user_note(context: RequestContext, user: Jwt, node: str, detail: str, *, is_sure: bool) -> Note:
@@ -239,7 +240,7 @@ def _refused_user_note(context: RequestContext, user: Jwt, node: str, detail: st
     """
     claims = context.live.claims.get(context.complaint.account, {})
     reason = next(refusal_reasons(context.cluster, user, claims, context.cluster.observed_at))
-    return failed(reason.title, reason.fix, f"{reason.setting} {detail}".strip(), node, is_sure=is_sure)
+    return fault_note(reason.title, reason.fix, f"{reason.setting} {detail}".strip(), node, is_sure=is_sure)
 
 
 def client_link(context: RequestContext) -> Iterator[Note]:
@@ -254,16 +255,16 @@ def client_link(context: RequestContext) -> Iterator[Note]:
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)
         if error and error.advice:
-            yield possible(title, error.advice, f"{error.cause}.")
+            yield possible_cause(title, error.advice, f"{error.cause}.")
         else:
             yield Note(title)
     # ``live.clients`` has the response of each node; it is empty if the servers were not asked
     if live.clients:
-        yield from gaps(live.clients.items())
+        yield from gap_notes(live.clients.items())
     elif context.complaint.account:
-        yield unseen(live.lacking)
+        yield unseen_note(live.lacking)
     yield from unchecked_gaps(live.closed.items())
     if client_labels := dict.fromkeys(peer.label for _, peer in clients_in(live.clients)):
         yield Note(f"connected: {first_few(client_labels, 3)}")
-    elif live.clients and not gaps(live.clients.items()):
+    elif live.clients and not gap_notes(live.clients.items()):
         yield Note("no client of the account is connected")

@@ -13,7 +13,7 @@ from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
 from symphony_doctor.model.jetstream import StreamState
 from symphony_doctor.model.sizes import size_words
-from symphony_doctor.why.context import Note, RequestContext, failed, unchecked
+from symphony_doctor.why.context import Note, RequestContext, fault_note, unchecked_note
 from symphony_doctor.why.existence import gaps_in_streams, unanswered_streams
 from symphony_doctor.why.full_account import filling_of_account, streams_in_tier
 from symphony_doctor.why.full_stream import ahead_of
@@ -46,9 +46,9 @@ def judge_storage(context: RequestContext) -> Iterator[Note]:
     elif account is not None:
         quotas = list(_quotas_from_jwt(context, account.token))
         if quotas and not _are_sizes_known(context):
-            yield unchecked("the sizes of some of its streams are unknown")
+            yield unchecked_note("the sizes of some of its streams are unknown")
     else:
-        yield unchecked("its storage limits are unknown")
+        yield unchecked_note("its storage limits are unknown")
         return
     for quota in quotas:
         if _applies_to_request(context, quota):
@@ -147,7 +147,7 @@ def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
     largest_streams = filling_of_account(context, is_file=quota.is_file, replicas=quota.replicas)
     detail = f"At this limit, the servers refuse all its writes. Each replica counts. {largest_streams.detail}".strip()
     fix = f"{largest_streams.fix}. Otherwise raise the limit in the account JWT"
-    cause = failed(title, fix, detail, is_sure=is_sure)
+    cause = fault_note(title, fix, detail, is_sure=is_sure)
 
     # the check JS009 reports the same limit, but its remedy only raises the limit, so its findings are shown second
     findings = [note for note in context.finding_notes("JS009", is_sure=is_sure) if _is_account_finding(note)]

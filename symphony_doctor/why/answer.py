@@ -15,7 +15,17 @@ from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.report import ReportedFinding, Status
 from symphony_doctor.model.words import join_names, plural, uncapitalised
 from symphony_doctor.why import access_links, listened_link, stream_links, subject_links
-from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, gaps, possible, unchecked, unseen
+from symphony_doctor.why.context import (
+    LinkState,
+    Note,
+    RequestContext,
+    fault_note,
+    gap_notes,
+    note_that_no,
+    possible_cause,
+    unchecked_note,
+    unseen_note,
+)
 from symphony_doctor.why.copies_link import copies_link
 from symphony_doctor.why.entry_link import key_link, object_link
 from symphony_doctor.why.full_stream import full_stream
@@ -39,10 +49,10 @@ def _servers_link(context: RequestContext) -> Iterator[Note]:
     yield from context.link_notes("servers")
     if context.error.is_transient:
         yield from past_events(context)
-    yield from gaps((node.name, node.server) for node in context.cluster.nodes)
+    yield from gap_notes((node.name, node.server) for node in context.cluster.nodes)
     counts = Counter(result.status for result in checks_of_link(context, "servers"))
     if not counts[Status.PASSED]:
-        yield unseen("check could run")
+        yield note_that_no("check could run")
         return
     # failed checks are not counted: each is a cause, or about another request
     summary = ", ".join(f"{counts[status]} {status}" for status in (Status.PASSED, Status.SKIPPED) if counts[status])
@@ -68,10 +78,10 @@ def _logs_link(context: RequestContext) -> Iterator[Note]:
         elif was_log_read:
             phrases = join_names([f'"{phrase}"' for phrase in searched_phrases(context.complaint.error)])
             yield Note(f"the end of the log lacks {phrases}", node.name)
-        elif log_gaps := gaps([(node.name, node.log)]):
+        elif log_gaps := gap_notes([(node.name, node.log)]):
             yield from log_gaps
         else:
-            yield unseen("text of its log", node.name)
+            yield unseen_note("text of its log", node.name)
 
 
 def _findings_quoting_error(context: RequestContext) -> Iterator[Note]:
@@ -93,9 +103,9 @@ def _logged_error_note(context: RequestContext, node: str, lines: list[str]) -> 
     # the same words can have another cause on a route than on the connection of a client
     if error.is_exact and logged_error is not None and logged_error.is_exact:
         detail = f"{summary}. The last: {lines[-1]}"
-        return failed(logged_error.cause, logged_error.advice, detail, node, is_sure=False)
+        return fault_note(logged_error.cause, logged_error.advice, detail, node, is_sure=False)
     fix = f"See what happened at that time with {doctor_command('timeline')}"
-    return possible(summary, fix, f"The last: {lines[-1]}")
+    return possible_cause(summary, fix, f"The last: {lines[-1]}")
 
 
 LINKS: Final[dict[str, Callable[[RequestContext], Iterator[Note]]]] = {
@@ -216,9 +226,9 @@ def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]
         has_cause_or_setting = any(note.cause or note.is_setting for note in notes)
         if name in _links_of_origin(context):
             # the fault may have passed since the error
-            notes.append(unchecked("it shows no fault now, but the error comes from this link"))
+            notes.append(unchecked_note("it shows no fault now, but the error comes from this link"))
         elif name not in passed_links or has_cause_or_setting:
-            notes.append(unchecked("the client's own request was not seen to pass it"))
+            notes.append(unchecked_note("the client's own request was not seen to pass it"))
         notes.extend(skipped_checks(context, name))
         notes.sort(key=_rank)
         links.append(Link(name, tuple(notes)))

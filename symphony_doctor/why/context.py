@@ -66,7 +66,7 @@ class Note(Struct, frozen=True):
     """its cause is in the client's request, which only `--listen` shows"""
 
 
-def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
+def fault_note(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: bool = True) -> Note:
     """Return a note that names a cause of the user's problem, with ``fix`` as its remedy.
 
     With ``is_sure``, the cause is an error, and the note fails its link (a step of the request, such as its login).
@@ -96,38 +96,43 @@ def failed(title: str, fix: str, detail: str = "", node: str = "", *, is_sure: b
     return Note(title, node, state, cause)
 
 
-def possible(title: str, fix: str, detail: str = "") -> Note:
+def possible_cause(title: str, fix: str, detail: str = "") -> Note:
     """Return a note on a possible cause: a state that can explain a complaint, and can also be intended."""
-    return failed(title, fix, detail, is_sure=False)
+    return fault_note(title, fix, detail, is_sure=False)
 
 
-def unseen(why: Missing | str, node: str = "") -> Note:
-    """Return a note on missing evidence. A text is shown after "no", as in "no subject was named"."""
+def unseen_note(why: Missing | str, node: str = "") -> Note:
+    """Return a note on missing evidence. ``why`` is the reason, or names the evidence, and is then shown after "no"."""
     missing = Missing.of(Reason.NOT_GIVEN, detail=why) if isinstance(why, str) else why
     return Note(missing.why, node, LinkState.NOT_SEEN, missing=missing)
 
 
-def unchecked(text: str, node: str = "") -> Note:
+def note_that_no(clause: str) -> Note:
+    """Return a note on missing evidence that is shown as "no" and a clause, as in "no subject was named"."""
+    return unseen_note(clause)
+
+
+def unchecked_note(text: str, node: str = "") -> Note:
     """Return a note on a part of a link that was not examined, so that the link is not ruled out."""
     return Note(text, node, LinkState.NOT_SEEN, is_unchecked=True)
 
 
 def unchecked_gaps(evidence: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
-    """Return an ``unchecked`` note for each node that lacks some supplementary evidence."""
-    return [unchecked(note.text, note.node) for note in gaps(evidence)]
+    """Return an ``unchecked_note`` for each node that lacks some supplementary evidence."""
+    return [unchecked_note(note.text, note.node) for note in gap_notes(evidence)]
 
 
-def gaps(evidence_by_node: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
+def gap_notes(evidence_by_node: Iterable[tuple[str, Evidence[object]]]) -> list[Note]:
     """Return a note for each node whose evidence is missing or incomplete. A proven absence is not a gap."""
     notes = []
     for node, evidence in evidence_by_node:
         missing = evidence if isinstance(evidence, Missing) else evidence.lacking
         if missing is not None and not missing.is_absence:
-            notes.append(unseen(missing, node))
+            notes.append(unseen_note(missing, node))
     return notes
 
 
-def nearest(name: str, candidates: Iterable[str], min_similarity: float = 0.0, lead: str = "The nearest:") -> str:
+def suggest_names(name: str, candidates: Iterable[str], min_similarity: float = 0.0, lead: str = "The nearest:") -> str:
     """Return ``lead`` with up to three candidates that resemble a name; empty if none does.
 
     A similarity is from 0 to 1. ``min_similarity`` applies only if no candidate reaches 0.5.

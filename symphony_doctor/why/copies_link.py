@@ -11,7 +11,15 @@ from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.lookup import items_of, reported_streams
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, possible, unchecked, unseen
+from symphony_doctor.why.context import (
+    LinkState,
+    Note,
+    RequestContext,
+    fault_note,
+    possible_cause,
+    unchecked_note,
+    unseen_note,
+)
 from symphony_doctor.why.entry_inquiry import origins_of
 from symphony_doctor.why.entry_link import age_of, label_of, now_of
 from symphony_doctor.why.stored import BucketEntry, DirectRead, Operation, OriginEntry, Revision, StreamInfo
@@ -29,7 +37,7 @@ def copies_link(context: RequestContext) -> Iterator[Note]:
     if not isinstance(entry, BucketEntry) or isinstance(entry.last, Missing):
         return
     if isinstance(entry.info, Missing):
-        yield unseen(entry.info)
+        yield unseen_note(entry.info)
         return
     for origin in entry.origins:
         yield _compare_origin(context, entry, origin)
@@ -57,7 +65,7 @@ def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamI
     if not entry.is_from_leader:
         # without the leader's revision, there is nothing to compare the replicas with
         reason = entry.direct_reads if isinstance(entry.direct_reads, Missing) else "response of the leader"
-        yield unseen(reason)
+        yield unseen_note(reason)
         return
 
     followers = sorted(replica.name for replica in info.cluster.replicas)
@@ -82,12 +90,12 @@ def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
     """Return the reason why no direct get is known to have reached some followers."""
     reads = entry.direct_reads
     if isinstance(reads, Missing):
-        return unseen(reads)
+        return unseen_note(reads)
     if reads.lacking is not None:
-        return unseen(reads.lacking)
+        return unseen_note(reads.lacking)
     if any(read.server for read in reads.value):
-        return unchecked(f"no direct get is known to have reached {join_names(followers)}")
-    return unchecked(f"no difference in {plural(len(reads.value), 'direct get')}, but the replica is unknown")
+        return unchecked_note(f"no direct get is known to have reached {join_names(followers)}")
+    return unchecked_note(f"no difference in {plural(len(reads.value), 'direct get')}, but the replica is unknown")
 
 
 def _differing_reads_note(
@@ -113,7 +121,7 @@ def _differing_reads_note(
     if may_be_from_mirror:
         detail += f" With mirror_direct, {first_read.stream or first_few(mirrors, 3)} responds too."
         fix = "Examine the mirror with --stream, or turn off its mirror_direct. Then ask again"
-    return failed(title, fix, detail)
+    return fault_note(title, fix, detail)
 
 
 def _direct_mirrors(context: RequestContext, origin: str) -> list[str]:
@@ -145,7 +153,7 @@ def _compare_last_sequences(
             elif _had_time_to_replicate(context, last):
                 title = f"The replica on {node.name} lacks revision {last.sequence} of {label_of(context)}"
                 fix = f"Let it catch up. If it stays behind, {doctor_command('run')} shows why"
-                yield possible(title, fix, f"Its last sequence is {state.last_sequence}.")
+                yield possible_cause(title, fix, f"Its last sequence is {state.last_sequence}.")
 
 
 def _had_time_to_replicate(context: RequestContext, revision: Revision) -> bool:
@@ -186,7 +194,7 @@ def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginE
         return _ahead_of_origin(context, entry, origin_label, original_sequence)
     now = now_of(context, entry)
     if original.stored_at + _COPY_SECONDS > now:
-        return unchecked(f"{origin_label} has just changed it, so the copy was not compared")
+        return unchecked_note(f"{origin_label} has just changed it, so the copy was not compared")
     if copy is None and original.operation is not Operation.WRITTEN:
         return Note(f"{original.operation} in {origin_label} {age_of(original, now)}")
     return _behind_origin(context, entry, origin_label, original, copied_sequence)
@@ -203,7 +211,7 @@ def _ahead_of_origin(context: RequestContext, entry: BucketEntry, origin_label: 
         return Note(f"{origin_label} has {_describe_revision(original_sequence)}")
     title = f"{entry.stream} has a value of {label_of(context)} that {origin_label} does not have"
     detail = "A copy does not follow a purge of the stream, an expiry without a marker, or a restore of its origin."
-    return possible(title, "Write or delete it in the origin: the copy follows that", detail)
+    return possible_cause(title, "Write or delete it in the origin: the copy follows that", detail)
 
 
 def _behind_origin(
@@ -222,7 +230,7 @@ def _behind_origin(
         fix = "Write it again in the origin, and compare the limits of both streams"
     else:
         fix = "Check the imports and the limits of the copy. Until it has caught up, read from the origin"
-    return failed(title, fix, detail, is_sure=entry.is_from_leader)
+    return fault_note(title, fix, detail, is_sure=entry.is_from_leader)
 
 
 def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
@@ -249,12 +257,12 @@ def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
     if lagging_names:
         names = first_few(lagging_names, 2)
         title = f"Revision {last.sequence} of {label_of(context)} has not reached the mirror {names}"
-        yield possible(title, "Ask again with --account and --stream of the mirror, to examine its connection")
+        yield possible_cause(title, "Ask again with --account and --stream of the mirror, to examine its connection")
     elif unproven_names:
-        yield unchecked(f"the mirror {first_few(unproven_names, 2)} is not known to have revision {last.sequence}")
+        yield unchecked_note(f"the mirror {first_few(unproven_names, 2)} is not known to have revision {last.sequence}")
     elif mirrors:
         yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}")
-        yield unchecked("its mirrors were not asked for it; use --as with a user of the mirror's account")
+        yield unchecked_note("its mirrors were not asked for it; use --as with a user of the mirror's account")
 
 
 def _is_mirror_of(context: RequestContext, stream: Stream) -> bool:

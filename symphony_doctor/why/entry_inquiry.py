@@ -357,15 +357,18 @@ def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stre
 
 
 def _subject_in_origin(upstream: Upstream, subject: str) -> str:
-    """Return the subject in the origin that a mirror or source stores as ``subject``; empty if none is known.
+    """Return the subject in the origin that a mirror or a source stores as ``subject``; empty if none is known.
 
-    Only transforms that keep the subject or replace its prefix are reversed. The first that fits counts.
+    ``upstream`` is the configuration of the mirror or the source. Its filter can exclude the subject, and its
+    transforms can rename it. Only transforms that keep the subject or replace its prefix are reversed, and the first
+    that fits counts.
     """
     if not upstream.subject_transforms:
         return subject if covers(upstream.filter_subject or ">", subject) else ""
     for transform in upstream.subject_transforms:
         source = transform.src or ">"
-        if transform.dest in {"", source} and covers(source, subject):
+        keeps_subject = transform.dest in {"", source}
+        if keeps_subject and covers(source, subject):
             return subject
         is_prefix_change = source.endswith(">") and transform.dest.endswith(">") and "*" not in source
         new_prefix = transform.dest.removesuffix(">")

@@ -14,7 +14,17 @@ from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import cut_middle, plural
 from symphony_doctor.reports._words import clock, duration
-from symphony_doctor.why.context import MISSPELT, Note, RequestContext, failed, nearest, possible, unchecked, unseen
+from symphony_doctor.why.context import (
+    MISSPELT,
+    Note,
+    RequestContext,
+    fault_note,
+    note_that_no,
+    possible_cause,
+    suggest_names,
+    unchecked_note,
+    unseen_note,
+)
 from symphony_doctor.why.entry_names import is_valid_key
 from symphony_doctor.why.operations import NO_MESSAGE
 from symphony_doctor.why.settings.model import Unit, value_words
@@ -96,21 +106,21 @@ def _judge_entry(context: RequestContext) -> Iterator[Note]:
     is_key_value_bucket = context.stream is not None and context.stream.name.startswith("KV_")
     is_bucket_identified = complaint.account and complaint.stream.startswith(("KV_", "OBJ_"))
     if is_key_value_bucket and not is_valid_key(complaint.entry):
-        yield failed(f"{complaint.entry} is not a valid key", "Use a key without spaces and without empty parts")
+        yield fault_note(f"{complaint.entry} is not a valid key", "Use a key without spaces and without empty parts")
     elif entry is None and not is_bucket_identified:
-        yield unseen("bucket of one account was found; use --bucket and --account")
+        yield note_that_no("bucket of one account was found; use --bucket and --account")
     elif entry is None:
-        yield unseen(context.live.lacking)
+        yield unseen_note(context.live.lacking)
     elif isinstance(entry, Missing):
-        yield unseen(entry)
+        yield unseen_note(entry)
     elif isinstance(entry.last, Missing):
-        yield unseen(entry.last)
+        yield unseen_note(entry.last)
         if entry.revisions:
             yield Note(f"{entry.stream} has {plural(entry.revisions, 'message')} for it, possibly a delete marker")
     elif entry.last.value is None and entry.revisions:
         title = f"{entry.stream} lists {label_of(context)}, but a get finds no message"
         fix = f"Check the stored copies with {doctor_command('verify')}, which offers the repair"
-        yield failed(title, fix, "A server also returns 'not found' for a message that is damaged.")
+        yield fault_note(title, fix, "A server also returns 'not found' for a message that is damaged.")
     elif entry.last.value is None:
         yield _absent_entry_note(context, entry)
     elif entry.last.value.operation is Operation.WRITTEN:
@@ -128,7 +138,7 @@ def _explain_wrong_revision(context: RequestContext, entry: BucketEntry, last: R
     label = label_of(context)
     if last is None:
         title = f"{entry.stream} has no revision of {label}, so it refuses an update"
-        yield failed(title, "Let the client create or put the key", _possible_removals(entry), is_sure=False)
+        yield fault_note(title, "Let the client create or put the key", _possible_removals(entry), is_sure=False)
         return
 
     match = re.search(r"(?i)wrong last sequence: (\d{1,19})", context.complaint.error)
@@ -139,7 +149,7 @@ def _explain_wrong_revision(context: RequestContext, entry: BucketEntry, last: R
     if sequence_in_error and int(sequence_in_error) < last.sequence:
         detail += f" The error names {sequence_in_error}, so a client has changed the key since."
     fix = "Let the client get the key and update it with its revision, or put it without one"
-    yield failed(title, fix, detail, is_sure=is_unchanged)
+    yield fault_note(title, fix, detail, is_sure=is_unchanged)
 
 
 def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str, *, is_sure: bool = True) -> Note:
@@ -150,7 +160,7 @@ def _fault_of_reading(context: RequestContext, title: str, fix: str, detail: str
     """
     if context.error.cause and not is_read(context):
         return Note(f"{title}. {detail}")
-    return failed(title, fix, detail, is_sure=is_sure and is_read(context))
+    return fault_note(title, fix, detail, is_sure=is_sure and is_read(context))
 
 
 def _absent_entry_note(context: RequestContext, entry: BucketEntry) -> Note:
@@ -159,7 +169,7 @@ def _absent_entry_note(context: RequestContext, entry: BucketEntry) -> Note:
     is_sure = entry.is_from_leader and isinstance(entry.info, Seen)
     title = f"{entry.stream} has no message for {label}" if is_sure else f"A get of {label} finds no message"
     sentences = [_possible_removals(entry)]
-    if similar_names := nearest(context.complaint.entry, items_of(entry.other_names), 0.5, MISSPELT):
+    if similar_names := suggest_names(context.complaint.entry, items_of(entry.other_names), 0.5, MISSPELT):
         sentences.append(similar_names)
     if isinstance(entry.other_names, Missing):
         sentences.append(f"Similar names were not searched: {entry.other_names.why}.")
@@ -168,12 +178,13 @@ def _absent_entry_note(context: RequestContext, entry: BucketEntry) -> Note:
 
 
 def _possible_removals(entry: BucketEntry) -> str:
-    """Explain how a key can be absent without a delete marker, given the settings and sequences of its bucket."""
+    """Return sentences on how a key can be absent without a delete marker, given the state of its bucket."""
     if isinstance(entry.info, Missing):
         return "It was never written, or was removed without a marker, or this replica or mirror lacks it."
     config = entry.info.value.config
     state = entry.info.value.state
-    if state.messages == state.last_seq:
+    has_every_message = state.messages == state.last_seq
+    if has_every_message:
         return (
             "The sequences have no gap, so no expiry or purge has removed it. "
             "It was never stored here, unless the bucket has started empty again or was restored."
@@ -245,14 +256,14 @@ def _judge_present_entry(context: RequestContext, entry: BucketEntry, last: Revi
     )
     yield Note(history)
     if isinstance(entry.info, Missing):
-        yield unseen(entry.info)
+        yield unseen_note(entry.info)
     elif now > expires_at + _EXPIRY_DELAY_SECONDS:
         overdue = duration(now - last.stored_at - lifetime)
         title = f"The {label_of(context)} should have expired {overdue} ago"
         fix = f"Delete it with a client. If more are overdue, restart the leader with {doctor_command('restart')}"
         detail = f"Its lifetime is {duration(lifetime)}. {history}"
         # a late expiry does not explain a known error, so it is then only a possible cause
-        yield failed(title, fix, detail, is_sure=not context.error.cause)
+        yield fault_note(title, fix, detail, is_sure=not context.error.cause)
     elif lifetime == math.inf and NO_MESSAGE not in context.error.codes:
         # a value that never expires may be the complaint, unless the error is "key not found"
         yield from _judge_missing_ttl(context, entry, last, history)
@@ -298,21 +309,22 @@ def _lifetime_seconds(revision: Revision, config: InfoConfig) -> float:
 
 
 def _judge_missing_ttl(context: RequestContext, entry: BucketEntry, last: Revision, history: str) -> Iterator[Note]:
-    """Yield a possible cause if a value that never expires seems meant to: its TTL is missing or has no effect.
+    """Yield a possible cause if a key's value never expires, although it seems meant to.
 
-    ``history`` is a text on the key's revisions, which ends the detail.
+    Either the bucket allows a TTL for each key and the ``last`` revision has none, or that revision has a TTL which
+    the bucket ignores. ``history`` is a text on the key's revisions, which ends the detail.
     """
     allows_ttl = entry.info.get().config.allow_msg_ttl
     name = f"{label_of(context)} in {entry.stream}"
     if allows_ttl and not last.ttl:
         fix = "If it should expire, send Nats-TTL with every write: an update does not keep the TTL of the create"
         detail = f"The bucket allows a TTL for each key, and has no max_age. {history}"
-        yield possible(f"The last value of {name} has no TTL, so it does not expire", fix, detail)
+        yield possible_cause(f"The last value of {name} has no TTL, so it does not expire", fix, detail)
     elif not allows_ttl and 0 < last.ttl < math.inf:
         # such a stream refuses a write with a TTL, so it has copied this value from an origin
         fix = "Create the copy with allow_msg_ttl, or let the origin write limit markers (subject_delete_marker_ttl)"
         detail = f"The value has a TTL of {duration(last.ttl)}, but the stream lacks allow_msg_ttl. {history}"
-        yield possible(f"The TTL of {name} has no effect", fix, detail)
+        yield possible_cause(f"The TTL of {name} has no effect", fix, detail)
 
 
 def _describe_link_target(link: ObjectDescription) -> str:
@@ -322,29 +334,39 @@ def _describe_link_target(link: ObjectDescription) -> str:
 def _judge_object_content(
     context: RequestContext, entry: BucketEntry, description: ObjectDescription | None
 ) -> Iterator[Note]:
-    """Judge whether an object has as many chunks as its description lists, or whether a link has its target.
+    """Yield whether an object has as many chunks as its description lists, or whether its link has a target.
 
-    A link is an object that refers to another object or store. ``description`` is ``None`` if it could not be parsed.
+    An object store keeps a description of each object, and its content in chunks. A link object has no content, and
+    refers to another object or store. ``description`` is ``None`` if it could not be parsed.
     """
-    name = f"Object {cut_middle(context.complaint.entry, _MAX_NAME_CHARACTERS)}"
+    label = f"Object {cut_middle(context.complaint.entry, _MAX_NAME_CHARACTERS)}"
     fix = f"Put the object again. If you have no copy, {doctor_command('backup list')} shows the backups"
     if description is None:
-        yield possible(f"{name} has a description in an unknown form", fix)
-    elif description.link_bucket and isinstance(entry.has_link_target, Missing):
-        yield unseen(entry.has_link_target)
-    elif description.link_bucket:
-        if not entry.has_link_target.get():
-            title = f"{name} is a link to {_describe_link_target(description)}, which does not exist"
-            yield failed(title, "Put the target again, or delete the link")
-    elif isinstance(entry.stored_chunks, Missing):
-        yield unseen(entry.stored_chunks)
-    elif entry.stored_chunks.value < description.chunks:
-        title = f"{name} has only {entry.stored_chunks.value} of its {plural(description.chunks, 'chunk')}"
-        yield failed(title, fix, "Clients list it, but a get waits for the missing chunks or fails.")
-    elif entry.stored_chunks.value > description.chunks:
-        title = f"{name} has {plural(entry.stored_chunks.value, 'chunk')}; expected {description.chunks}"
-        yield possible(title, fix, "A client that repeats a chunk causes this. A get can fail with a wrong digest.")
+        yield possible_cause(f"{label} has a description in an unknown form", fix)
+        return
+
+    is_link_object = bool(description.link_bucket)
+    if is_link_object:
+        if isinstance(entry.has_link_target, Missing):
+            yield unseen_note(entry.has_link_target)
+        elif not entry.has_link_target.value:
+            title = f"{label} is a link to {_describe_link_target(description)}, which does not exist"
+            yield fault_note(title, "Put the target again, or delete the link")
+        return
+
+    if isinstance(entry.stored_chunks, Missing):
+        yield unseen_note(entry.stored_chunks)
+        return
+    stored_count = entry.stored_chunks.value
+    if stored_count < description.chunks:
+        title = f"{label} has only {stored_count} of its {plural(description.chunks, 'chunk')}"
+        yield fault_note(title, fix, "Clients list it, but a get waits for the missing chunks or fails.")
+    elif stored_count > description.chunks:
+        title = f"{label} has {plural(stored_count, 'chunk')}; expected {description.chunks}"
+        yield possible_cause(
+            title, fix, "A client that repeats a chunk causes this. A get can fail with a wrong digest."
+        )
     else:
         text = "its content was not read, so its digest was not checked"
         # only the content can explain an error in reading a complete object
-        yield unchecked(text) if context.complaint.error else Note(text)
+        yield unchecked_note(text) if context.complaint.error else Note(text)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.lookup import items_of, meta_view
-from symphony_doctor.why.context import Note, RequestContext, gaps, unseen
+from symphony_doctor.why.context import Note, RequestContext, gap_notes, unseen_note
 from symphony_doctor.why.responses import Hop, subscriptions_in
 
 
@@ -49,20 +49,20 @@ def gaps_in_streams(context: RequestContext) -> list[Note]:
     if listing is not None and isinstance(listing.streams, Seen):
         return []
     if not nodes:
-        return [unseen("node")]
-    if node_gaps := gaps((node.name, node.jetstream) for node in nodes):
+        return [unseen_note("node")]
+    if node_gaps := gap_notes((node.name, node.jetstream) for node in nodes):
         if listing is not None and isinstance(listing.streams, Missing):
-            return [unseen(listing.streams)]
+            return [unseen_note(listing.streams)]
         return node_gaps
     disabled = Missing.of(Reason.NOT_READ, "its server", "lists no streams without JetStream")
-    notes = [unseen(disabled, node.name) for node in nodes if not node.jetstream.get().enabled]
+    notes = [unseen_note(disabled, node.name) for node in nodes if not node.jetstream.get().enabled]
     # a stream with one replica can be on a peer that is gone
     meta_group_views = filter(None, map(meta_view, nodes))
     if any(view.size > len(nodes) for view in meta_group_views):
-        notes.append(unseen("response from a further peer of the meta group"))
+        notes.append(unseen_note("response from a further peer of the meta group"))
     return notes
 
 
 def is_proven_unsubscribed(hop: Hop) -> bool:
     """Tell whether all servers have responded, and none has a subscription to the subject of a hop."""
-    return not subscriptions_in(hop.subscriptions) and not gaps(hop.subscriptions.items())
+    return not subscriptions_in(hop.subscriptions) and not gap_notes(hop.subscriptions.items())

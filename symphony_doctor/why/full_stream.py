@@ -22,7 +22,7 @@ from symphony_doctor.model.words import cut_middle, first_few, plural
 from symphony_doctor.reports._words import duration
 from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.contents_inquiry import limit_of_subjects, reached_limit
-from symphony_doctor.why.context import Note, RequestContext, failed, unseen
+from symphony_doctor.why.context import Note, RequestContext, fault_note, unseen_note
 from symphony_doctor.why.entry_names import has_wildcard, name_in
 from symphony_doctor.why.responses import ConsumerState
 from symphony_doctor.why.settings.table import kinds_that_cause
@@ -70,14 +70,14 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
         filling = filling_of(context, state, limit_name)
         is_sure = is_full_stream_error or not context.complaint.is_read
         fix = f"{filling.fix}. Otherwise raise {limit_name}"
-        note = failed(_full_stream_title(state, limit_name), fix, filling.detail, is_sure=is_sure)
+        note = fault_note(_full_stream_title(state, limit_name), fix, filling.detail, is_sure=is_sure)
         # the check JS009 reports the same limit, but this note frees room, so it is shown first
         yield ahead_of(context.finding_notes("JS009"), note)
     elif limit_of_subjects(state):
         # ``lacking`` is the reason to show if the contents were not requested
         contents = context.live.contents or context.live.lacking
         if isinstance(contents, Missing):
-            yield unseen(contents)
+            yield unseen_note(contents)
         else:
             yield from _full_subjects(state, contents, is_refused=is_full_stream_error)
 
@@ -119,7 +119,7 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
     was counted (``contents.of_subject`` is set).
     """
     if isinstance(contents.subjects, Missing):
-        yield unseen(contents.subjects)
+        yield unseen_note(contents.subjects)
         return
     maximum = limit_of_subjects(state)
     full_subjects = sorted(subject for subject, count in contents.subjects.value.items() if count >= maximum)
@@ -133,14 +133,15 @@ def _full_subjects(state: StreamState, contents: Contents, *, is_refused: bool) 
     else:
         fix = "If the limit does not guard against duplicates, publish on another subject"
     is_sure = is_refused or contents.of_subject is not None
-    yield failed(title, f"{fix}. Otherwise raise max_msgs_per_subject", detail, is_sure=is_sure)
+    yield fault_note(title, f"{fix}. Otherwise raise max_msgs_per_subject", detail, is_sure=is_sure)
 
 
 def filling_of(context: RequestContext, state: StreamState, limit: str) -> Filling:
-    """Describe the data that fills a stream, with a remedy. ``limit`` is the reached one: max_bytes or max_msgs.
+    """Return a description of the data that fills a stream, with a remedy that frees room.
 
-    An explanation for its kind (queue, object store, key-value bucket) is preferred to the general one. If the contents
-    were not read, the reason is appended.
+    ``limit`` names the limit that is reached: max_bytes or max_msgs. An explanation for the kind of stream (queue,
+    object store, key-value bucket) is preferred to the general one. If the contents were not read, the reason is
+    appended.
     """
     name = state.config.name
     contents = context.live.contents or context.live.lacking
@@ -326,8 +327,8 @@ def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filli
 def _object_store_filling(state: StreamState, contents: Contents) -> Filling | None:
     """Explain a full object store by orphaned chunks, by deleted objects, or else by its largest objects.
 
-    Orphaned chunks belong to no object. They can be identified only if all descriptions were read; the numbers of
-    subjects still give a lower bound. Return ``None`` if the subjects or the objects are unknown.
+    Orphaned chunks belong to no object. They can be identified only if the descriptions of all objects were read;
+    otherwise the numbers of subjects give a lower bound. Return ``None`` if the subjects or the objects are unknown.
     """
     orphan_counts = contents.orphaned_chunks()
     object_bytes = sum(sample.description.size for sample in contents.samples if sample.description)
@@ -336,23 +337,29 @@ def _object_store_filling(state: StreamState, contents: Contents) -> Filling | N
     if orphan_counts and (has_many_orphans or has_unexplained_bytes):
         return _orphan_filling(state, orphan_counts, contents.orphan_age)
 
-    # each upload has one subject for its chunks, and each object has one for its description
     subjects = _subject_counts(contents)
-    uploads = [subject for subject in subjects if is_chunk_subject(subject.encode())]
-    description_count = len(subjects) - len(uploads)
-    min_orphaned_uploads = len(uploads) - description_count
-    if min_orphaned_uploads >= max(1, _NOTABLE_SHARE * len(uploads)):
-        detail = (
-            f"At least {min_orphaned_uploads:,} of its {len(uploads):,} uploads belong to no object: "
-            "they failed, or still run."
-        )
-        return Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
+    if filling := _surplus_uploads_filling(subjects):
+        return filling
 
-    deleted = [sample for sample in contents.samples if sample.operation is not Operation.WRITTEN]
-    if deleted and len(deleted) >= _NOTABLE_SHARE * state.messages:
-        detail = f"{len(deleted):,} of its {state.messages:,} messages describe deleted objects."
+    deleted_objects = [sample for sample in contents.samples if sample.operation is not Operation.WRITTEN]
+    if deleted_objects and len(deleted_objects) >= _NOTABLE_SHARE * state.messages:
+        detail = f"{len(deleted_objects):,} of its {state.messages:,} messages describe deleted objects."
         return Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
     return _largest_objects(contents) if subjects else None
+
+
+def _surplus_uploads_filling(subjects: Mapping[str, int]) -> Filling | None:
+    """Explain a full object store by notably more uploads than objects among its ``subjects``; otherwise ``None``."""
+    # each upload has one subject for its chunks, and each object has one for its description
+    upload_count = sum(1 for subject in subjects if is_chunk_subject(subject.encode()))
+    object_count = len(subjects) - upload_count
+    surplus_count = upload_count - object_count
+    if surplus_count < max(1, _NOTABLE_SHARE * upload_count):
+        return None
+    detail = (
+        f"At least {surplus_count:,} of its {upload_count:,} uploads belong to no object: they failed, or still run."
+    )
+    return Filling(detail, "Find out why uploads fail. Then copy the objects to a new store")
 
 
 def _largest_objects(contents: Contents) -> Filling | None:

@@ -15,7 +15,7 @@ from symphony_doctor.model.timeline import DOWN, Absence, Episode
 from symphony_doctor.model.words import join_names
 from symphony_doctor.reports._words import duration
 from symphony_doctor.reports.episode_words import headline_of
-from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
+from symphony_doctor.why.context import Note, RequestContext, fault_note, possible_cause, unchecked_note
 
 _RECENT_SECONDS: Final = 900.0
 """Seconds for which a restart or an election can explain an error."""
@@ -41,13 +41,13 @@ def past_events(context: RequestContext) -> Iterator[Note]:
     if changes := recent_changes(context):
         fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
         detail = "Requests fail until clients have reconnected and leaders are elected."
-        yield possible(join_names(changes), fix, detail)
+        yield possible_cause(join_names(changes), fix, detail)
     if last_incident is not None and now - last_incident.until >= _RECENT_SECONDS:
         yield _incident(last_incident, now)
 
     for node in context.cluster.nodes:
         if _started_at(node) is None:
-            yield unchecked("the time of its start is unknown", node.name)
+            yield unchecked_note("the time of its start is unknown", node.name)
 
 
 def _episodes(context: RequestContext) -> tuple[Episode, ...]:
@@ -59,7 +59,7 @@ def _episodes(context: RequestContext) -> tuple[Episode, ...]:
 def _incident(episode: Episode, now: float) -> Note:
     """Return a past incident as a possible cause."""
     fix = f"Compare that time with the time of the error. {doctor_command('timeline')} shows what happened"
-    return possible(f"{duration(now - episode.at)} ago, {headline_of(episode)}", fix)
+    return possible_cause(f"{duration(now - episode.at)} ago, {headline_of(episode)}", fix)
 
 
 def recent_changes(context: RequestContext) -> list[str]:
@@ -99,7 +99,9 @@ def _started_at(node: Node) -> float | None:
 def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> Iterator[Note]:
     """Yield a note if a stream in memory has lost its messages through restarts, or if that is unknown.
 
-    A mirror or a stream with sources is skipped, because it copies its messages again.
+    Such a stream keeps its messages only while one of its replicas runs, so a loss is suspected if every node with a
+    replica has restarted and no older message remains. A mirror or a stream with sources is skipped, because it
+    copies its messages again.
     """
     is_refilled = stream.config.mirror or stream.config.sources
     if stream.config.is_file or is_refilled:
@@ -114,7 +116,7 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
     if any(started_at < state.created_at for started_at in started_at_by_node.values()):
         return  # a replica has run ever since the stream was created
     if len(started_at_by_node) < len(peers):
-        yield unchecked(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
+        yield unchecked_note(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
         return
     # an empty stream still reports the time of its last message; 0 means unknown
     oldest_message_at = state.first_at if state.messages else state.last_at
@@ -165,7 +167,7 @@ def _loss_by_restarts(
     is_about_reading = not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
     explains_complaint = is_loss_certain and is_about_reading and is_recent_or_still_empty
     if is_recent_or_still_empty or _is_within_max_age(context, state, last_start):
-        yield failed(title, fix, detail, is_sure=explains_complaint)
+        yield fault_note(title, fix, detail, is_sure=explains_complaint)
 
 
 def _is_within_max_age(context: RequestContext, state: StreamState, lost_at: float) -> bool:

@@ -345,7 +345,11 @@ class Inquiry:
         return await _gather_by_node({node.name: self._ask_server(node, endpoint, options) for node in self._nodes})
 
     async def _ask_server(self, node: Node, endpoint: str, options: Mapping[str, object]) -> Evidence[Response]:
-        """Send a request of the system account to one server. A server that has timed out is not asked again."""
+        """Send a monitoring request, such as CONNZ, to one server through the system account.
+
+        Return the response, or the reason why there is none. Any connection of the system account can carry the
+        request, but the one to that server is preferred. A server that has timed out is not asked again.
+        """
         if isinstance(node.server, Missing):
             return node.server
         if node.name in self._timed_out:

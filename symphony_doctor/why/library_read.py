@@ -16,7 +16,7 @@ from symphony_doctor.model.subjects import covers
 from symphony_doctor.model.words import plural
 from symphony_doctor.probe.client import NO_RESPONDERS, Client, Message, StepError
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Note, RequestContext, failed, possible, unchecked
+from symphony_doctor.why.context import Note, RequestContext, fault_note, possible_cause, unchecked_note
 from symphony_doctor.why.history import recent_changes
 from symphony_doctor.why.operations import NO_CONSUMER, NO_MESSAGE, NO_STREAM, is_read_api, library_reads
 from symphony_doctor.why.responses import LiveEvidence, Read, parsed
@@ -139,11 +139,11 @@ def read_link(context: RequestContext) -> Iterator[Note]:
     for read in reversed(context.live.reads):
         request = read.subject.removeprefix("$JS.API.")
         if isinstance(read.response, Missing):
-            yield unchecked(f"{request}: {read.response.why}")
+            yield unchecked_note(f"{request}: {read.response.why}")
         elif read.is_refused:
             title = f"A read on {read.subject} gets {read.response}"
             fix = "Check the links above that were not seen, and the domain and the API prefix in the client"
-            yield failed(title, fix, "The doctor sent it as a client library does.")
+            yield fault_note(title, fix, "The doctor sent it as a client library does.")
         else:
             yield Note(f"{request} returns {read.response}")
     yield from _suspect_other_api_prefix(context)
@@ -158,4 +158,4 @@ def _suspect_other_api_prefix(context: RequestContext) -> Iterator[Note]:
     if has_leader and client_had_no_responders and have_reads_succeeded and not recent_changes(context):
         title = "The client got no responders, but the same read of the doctor gets a response"
         detail = "A client with a JetStream domain or an API prefix sends its requests to other subjects."
-        yield possible(title, DOMAIN_FIX, detail)
+        yield possible_cause(title, DOMAIN_FIX, detail)

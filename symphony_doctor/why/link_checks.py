@@ -12,7 +12,7 @@ from symphony_doctor.model.reason import Reason
 from symphony_doctor.model.report import CheckResult, ReportedFinding, Status
 from symphony_doctor.model.traits import RequestEffect
 from symphony_doctor.model.words import first_few
-from symphony_doctor.why.context import LinkState, Note, RequestContext, unchecked
+from symphony_doctor.why.context import LinkState, Note, RequestContext, unchecked_note
 
 _ONLY_ON_REQUEST: Final = frozenset({Reason.NOT_REQUESTED, Reason.ONE_SAMPLE, Reason.NOT_GIVEN})
 """Evidence for which the operator has to ask, such as a second sample or the contents of the stores."""
@@ -49,7 +49,7 @@ def skipped_checks(context: RequestContext, link: str) -> Iterator[Note]:
         for reason in _reasons_of_skipping(result):
             codes_of_reason[reason].append(result.code)
     for reason, codes in codes_of_reason.items():
-        yield unchecked(f"{first_few(codes, 3)} skipped: {reason}")
+        yield unchecked_note(f"{first_few(codes, 3)} skipped: {reason}")
 
 
 def findings_on_path(context: RequestContext) -> Iterator[tuple[str, Note]]:

@@ -11,7 +11,7 @@ from symphony_doctor.model.evidence import Evidence, Seen
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.words import first_few, plural
 from symphony_doctor.why.consumers import consumers_of
-from symphony_doctor.why.context import LinkState, Note, RequestContext, failed, gaps, possible
+from symphony_doctor.why.context import LinkState, Note, RequestContext, fault_note, gap_notes, possible_cause
 from symphony_doctor.why.listened import stored_while_listening
 from symphony_doctor.why.pull_notes import count_of_pulls
 from symphony_doctor.why.responses import DUPLICATE, STORED, Event, Listened
@@ -34,7 +34,7 @@ def advisories_link(context: RequestContext) -> Iterator[Note]:
     for description, count in counts_by_description.items():
         yield Note(f"{count} of {description}")
     yield from _write_notes(listened)
-    yield from gaps([("", evidence)])
+    yield from gap_notes([("", evidence)])
     yield from _unseen_pulls(context, listened)
     if summary := "; ".join(_summary_phrases(context, evidence, listened)):
         yield Note(f"in {listened.seconds:g} s: {summary}")
@@ -81,14 +81,14 @@ def _refusal_causes(context: RequestContext, advisories: Sequence[Event], listen
         error = known_error(request.error) or KnownError()
         is_sure = not error.is_routine and error == context.error
         title = f"The servers refuse {request.subject} of {request.client.label}: {request.error}"
-        yield failed(title, error.advice or "Correct this request in the client", is_sure=is_sure)
+        yield fault_note(title, error.advice or "Correct this request in the client", is_sure=is_sure)
 
     refused_writes = [write for write in listened.writes if write.response not in {"", STORED, DUPLICATE}]
     if refused_writes:
         write = refused_writes[0]
         error = known_error(write.response) or KnownError()
         title = f"The stream refuses a write to {write.subject}: {write.response}"
-        yield failed(title, error.advice or "Correct this request in the client", is_sure=error == context.error)
+        yield fault_note(title, error.advice or "Correct this request in the client", is_sure=error == context.error)
 
 
 def _loss_causes(context: RequestContext, advisories: Sequence[Event], listened: Listened) -> Iterator[Note]:
@@ -102,13 +102,15 @@ def _loss_causes(context: RequestContext, advisories: Sequence[Event], listened:
     if deletion_count:
         label = f"Consumer {consumer}" if consumer else f"Stream {stream}"
         title = f"{label} was deleted {plural(deletion_count, 'time')} in {listened.seconds:g} s"
-        yield possible(title, "Find the client that deletes it. Two clients that each create it again need two names")
+        yield possible_cause(
+            title, "Find the client that deletes it. Two clients that each create it again need two names"
+        )
 
     losses = [advisory for advisory in advisories if advisory.type.endswith(("max_deliver", "terminated"))]
     if losses:
         loss = losses[0]
         fix = "Check whether its client acknowledges them in time. The server does not deliver them again"
-        yield possible(f"Consumer {loss.consumer} of stream {loss.stream} has given up messages", fix)
+        yield possible_cause(f"Consumer {loss.consumer} of stream {loss.stream} has given up messages", fix)
 
 
 def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]:
@@ -121,26 +123,28 @@ def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]
 def _summary_phrases(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
     """Yield phrases on the pulls, the stored messages and the API errors during `--listen`.
 
-    ``evidence`` has the advisories. If they are incomplete, the error counters of the servers stand in, unless the
-    doctor's own requests may have raised them.
+    ``evidence`` has the advisories, which report API errors. If they are incomplete, the error counters of the servers
+    stand in, unless the doctor's own requests may have raised these.
     """
     complaint = context.complaint
-    for name, count in _pulls_by_consumer(context, listened).most_common(3):
-        pulls = plural(count, "pull") if count else "no pull"
-        yield f"{pulls} seen for {name}"
-    stored = stored_while_listening(context)
-    if stored is not None:
-        messages = plural(stored, "message") if stored else "no message"
+    for consumer_name, pull_count in _pulls_by_consumer(context, listened).most_common(3):
+        pulls = plural(pull_count, "pull") if pull_count else "no pull"
+        yield f"{pulls} seen for {consumer_name}"
+
+    stored_count = stored_while_listening(context)
+    if stored_count is not None:
+        messages = plural(stored_count, "message") if stored_count else "no message"
         yield f"{complaint.stream} stored {messages}"
+
     if isinstance(evidence, Seen) and not evidence.lacking:
-        if not any(event.error for event in evidence.value):
+        if not any(advisory.error for advisory in evidence.value):
             scope = f" about {complaint.stream}" if complaint.stream else ""
             yield f"no API error was reported{scope}"
     elif not listened.has_own_errors:
-        before = _api_error_count(listened.before, complaint.account)
-        after = _api_error_count(context.cluster, complaint.account)
-        if before is not None and after is not None and after > before:
-            yield f"the servers counted {plural(after - before, 'API error')} of the account"
+        errors_before = _api_error_count(listened.before, complaint.account)
+        errors_after = _api_error_count(context.cluster, complaint.account)
+        if errors_before is not None and errors_after is not None and errors_after > errors_before:
+            yield f"the servers counted {plural(errors_after - errors_before, 'API error')} of the account"
 
 
 def _pulls_by_consumer(context: RequestContext, listened: Listened) -> Counter[str]:

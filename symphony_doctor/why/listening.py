@@ -93,7 +93,8 @@ class _Advisories:
             watch.notice(event)
         response = parsed(event.response, Response) or Response()
         error = response.error
-        if not (error or event.type.endswith(_LOSSES) or event.action == "delete"):
+        is_worth_keeping = error or event.type.endswith(_LOSSES) or event.action == "delete"
+        if not is_worth_keeping:
             return
         if len(self.events) == _MAX_ADVISORIES:
             self.lacking = Missing.of(
@@ -281,19 +282,20 @@ def _write_watch(client: Client, complaint: Complaint, listened: Listened) -> Wr
 async def _log_in(
     inquiry: Inquiry, complaint: Complaint, given: Credentials | None, seconds: float
 ) -> Client | Missing:
-    """Log in to one node in order to listen: with the doctor's own access to the account, else as ``given``.
+    """Log in to the complaint's account on one node, in order to listen for ``seconds``. Return the client, or why not.
 
-    ``given`` is the user of ``--as``, and ``seconds`` the time to listen. The last free connection of the account is
-    never taken.
+    The doctor's own access is preferred to ``given``, the user of ``--as``. The last free connection of the account is
+    never taken, because the user's next attempt needs it.
     """
+    # the permissions for watching advisories, pulls and writes, in case the doctor makes its own user
     publish = [USER_INFO]
     subscribe = [_ADVISORIES, f"{PULLS}.>"]
     if complaint.stream:
         publish += (*requests_about(complaint.stream), *needed_subjects(complaint.stream))
     if stream := inquiry.cluster.stream(complaint.account, complaint.stream):
         subscribe += (INBOXES, *own_subjects(stream.config))
-    own_user = await inquiry.user_of(complaint.account, publish, subscribe, extra_seconds=seconds)
-    user = own_user
+
+    user = await inquiry.user_of(complaint.account, publish, subscribe, extra_seconds=seconds)
     if user is None and given is not None:
         user = await inquiry.with_permissions(complaint.account, given)
     if user is None:

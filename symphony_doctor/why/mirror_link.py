@@ -10,7 +10,15 @@ from symphony_doctor.model.jetstream import Stream, StreamState, UpstreamState
 from symphony_doctor.model.subjects import overlap
 from symphony_doctor.model.words import plural
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Note, RequestContext, failed, gaps, nearest, possible, unseen
+from symphony_doctor.why.context import (
+    Note,
+    RequestContext,
+    fault_note,
+    gap_notes,
+    possible_cause,
+    suggest_names,
+    unseen_note,
+)
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams
 from symphony_doctor.why.library_read import DOMAIN_FIX
 from symphony_doctor.why.paths import API_PREFIX, Origin, exported_subject, origins_of
@@ -48,10 +56,10 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> It
     yield from (note for note in context.finding_notes("JS028") if _is_stream_finding(note))
 
     if upstream is None:
-        yield unseen(f"state of its connection to {origin.name}")
+        yield unseen_note(f"state of its connection to {origin.name}")
     elif has_no_contact and not findings:
         title = f"{stream.name} has no contact with its origin {origin.name}"
-        yield failed(title, "Examine the origin with --stream", upstream.error or "", is_sure=bool(upstream.error))
+        yield fault_note(title, "Examine the origin with --stream", upstream.error or "", is_sure=bool(upstream.error))
     else:
         yield Note(f"{plural(upstream.lag, 'message')} behind {origin.name}")
         is_in_same_account = not origin.api_prefix
@@ -78,7 +86,9 @@ def _judge_origin_settings(
     if is_in_other_domain:
         if is_broken:
             title = f"{stream.name} gets no response from the JetStream domain in {origin.api_prefix}"
-            yield possible(title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}.")
+            yield possible_cause(
+                title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}."
+            )
         return
 
     state = retention.led_state(stream)
@@ -121,7 +131,7 @@ def _judge_request_import(context: RequestContext, stream: Stream, origin: Origi
     else:
         title = f"The request of {stream.name} for its consumer arrives as {_with_wildcards(arriving_subject)}"
         detail = f"The import has subject = {share.subject} and local_subject = {share.local}."
-        yield failed(title, f"Let the import lead to {_with_wildcards(expected_subject)}", detail)
+        yield fault_note(title, f"Let the import lead to {_with_wildcards(expected_subject)}", detail)
 
 
 def _judge_delivery_import(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
@@ -143,7 +153,7 @@ def _judge_delivery_import(context: RequestContext, stream: Stream, origin: Orig
             f"The origin sends them on {_with_wildcards(delivery_subject)}, because the stream has {deliver_setting}. "
             f"The import has subject = {share.subject} and local_subject = {share.local}."
         )
-        yield failed(title, "Import that subject without a local_subject", detail)
+        yield fault_note(title, "Import that subject without a local_subject", detail)
 
 
 def _judge_needed_import(
@@ -160,7 +170,7 @@ def _judge_needed_import(
     title = f"Account {context.account_name()} has no {kind} import of {_with_wildcards(subject)}"
     reason = f"Stream {stream.name} uses it, because it has {setting}. " if setting else ""
     detail = reason + nearest_import(context, stream.account, subject, kind)
-    yield failed(title, f"Export it as a {kind} from the account of the origin, and import it", detail)
+    yield fault_note(title, f"Export it as a {kind} from the account of the origin, and import it", detail)
     # the check for broken imports
     yield from context.finding_notes("AC011")
 
@@ -174,12 +184,12 @@ def _judge_origin_in_exporter(context: RequestContext, stream: Stream, origin: O
     """Yield a fault if all servers have listed their streams, and the exporting account lacks the origin."""
     nodes = context.cluster.nodes
     names = [other.name for other in context.cluster.streams if other.account == exporter]
-    if origin.name in names or not nodes or gaps((node.name, node.jetstream) for node in nodes):
+    if origin.name in names or not nodes or gap_notes((node.name, node.jetstream) for node in nodes):
         return
     title = f"Account {context.account_name(exporter)} has no stream {origin.name}, the origin of {stream.name}"
     detail = f"The stream has {origin.field}.name = {origin.name}, and the import leads to that account."
     fix = "Create the origin, or correct its name or the account of the import"
-    yield failed(title, fix, f"{detail} {nearest(origin.name, names)}".strip())
+    yield fault_note(title, fix, f"{detail} {suggest_names(origin.name, names)}".strip())
 
 
 def _judge_origin_in_account(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
@@ -190,7 +200,9 @@ def _judge_origin_in_account(context: RequestContext, stream: Stream, origin: Or
     yield from context.finding_notes("JS005", about=Complaint(stream=origin.name))
     title = f"Account {context.account_name()} has no stream {origin.name}, the origin of {stream.name}"
     detail = f"The stream has {origin.field}.name = {origin.name}, and no {origin.field}.external.api."
-    yield failed(title, "Create the origin, or correct its name. An origin in another account needs `external`", detail)
+    yield fault_note(
+        title, "Create the origin, or correct its name. An origin in another account needs `external`", detail
+    )
 
 
 def _suspect_recreated_origin(context: RequestContext, state: StreamState, name: str) -> Iterator[Note]:
@@ -207,7 +219,7 @@ def _suspect_recreated_origin(context: RequestContext, state: StreamState, name:
         fix = f"If this lasts for a minute, {doctor_command('run')} shows the repair"
         if not state.config.mirror:
             fix = f"If this lasts, give source {name} a new filter_subject that names all its subjects"
-        yield possible(title, fix, detail)
+        yield possible_cause(title, fix, detail)
 
 
 def _is_stream_finding(note: Note) -> bool:

@@ -24,11 +24,12 @@ from symphony_doctor.why.context import (
     RECENT_SECONDS,
     Note,
     RequestContext,
-    failed,
-    gaps,
-    nearest,
+    fault_note,
+    gap_notes,
+    note_that_no,
+    suggest_names,
     unchecked_gaps,
-    unseen,
+    unseen_note,
 )
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams
 from symphony_doctor.why.inquiry import NO_USER
@@ -65,10 +66,10 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
     yield from _reported_violation(context)
     yield from _logged_violations(context)
     if user is None:
-        yield unseen(NO_USER)
+        yield unseen_note(NO_USER)
         return
     if permissions is None:
-        yield unseen("server reports the permissions of this user")
+        yield note_that_no("server reports the permissions of this user")
         return
 
     allowed_subjects = []
@@ -83,7 +84,7 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
     if allowed_subjects:
         yield Note(f"{user.name} may use {first_few(allowed_subjects, 3)}")
     else:
-        yield unseen("subject was named")
+        yield note_that_no("subject was named")
 
     is_restricted = permissions != Permissions()
     if is_restricted:
@@ -93,7 +94,7 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
 
 def _would_be_logged(context: RequestContext) -> bool:
     """Tell whether the logs would show a recent attempt of the client. With an error, it may have been earlier."""
-    return not context.complaint.error and not gaps((node.name, node.log) for node in context.cluster.nodes)
+    return not context.complaint.error and not gap_notes((node.name, node.log) for node in context.cluster.nodes)
 
 
 def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermission) -> Note:
@@ -103,7 +104,7 @@ def _missing_permission(context: RequestContext, user: Jwt, needed: _NeededPermi
     title = f"User {user.name} may not {needed.verb} to {target}"
     sentences = (denying_setting(context, user, needed.verb, needed.subject), _likely_mistake(context, user, needed))
     detail = " ".join(filter(None, sentences))
-    return failed(title, _permission_fix(needed.verb, needed.subject), detail, is_sure=needed.is_sure)
+    return fault_note(title, _permission_fix(needed.verb, needed.subject), detail, is_sure=needed.is_sure)
 
 
 def _likely_mistake(context: RequestContext, user: Jwt, needed: _NeededPermission) -> str:
@@ -130,7 +131,7 @@ def _likely_mistake(context: RequestContext, user: Jwt, needed: _NeededPermissio
 
     is_stream_absent = complaint.stream and context.stream is None and not gaps_in_streams(context)
     if is_stream_absent:
-        similar_names = nearest(complaint.stream, listed_streams(context), lead=MISSPELT)
+        similar_names = suggest_names(complaint.stream, listed_streams(context), lead=MISSPELT)
         return f"The account has no {complaint.stream_words}. {similar_names}" if similar_names else ""
     return ""
 
@@ -284,7 +285,7 @@ def _logged_violation_note(
         if not setting_sentence and _is_named_in_log(user, {event.peer}):
             setting_sentence = denying_setting(context, user.jwt, verb, subject)
     detail = f"The server has logged it. {setting_sentence}".strip()
-    return failed(title, _permission_fix(verb, subject), detail, node, is_sure=is_sure)
+    return fault_note(title, _permission_fix(verb, subject), detail, node, is_sure=is_sure)
 
 
 def _recent_denials(context: RequestContext) -> list[tuple[str, LogEvent]]:

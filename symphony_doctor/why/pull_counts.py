@@ -62,16 +62,16 @@ def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, i
     prefix = f"{PULLS}.{stream}."
     subscriptions_per_subject = Counter(subscription.subject for subscription in after.of_account)
     pulls_by_consumer = {}
-    for subscription, messages in after.of_account.items():
+    for subscription, messages_after in after.of_account.items():
         subject = subscription.subject
         messages_before = before.of_account.get(subscription)
-        is_consumer = (
+        is_of_one_consumer = (
             subject.startswith(prefix)
             and not subject.endswith((".*", ".>"))
             and subscriptions_per_subject[subject] == 1
         )
-        if is_consumer and messages_before is not None and messages_before <= messages:
-            pulls_by_consumer[subject.removeprefix(prefix)] = messages - messages_before
+        if is_of_one_consumer and messages_before is not None and messages_before <= messages_after:
+            pulls_by_consumer[subject.removeprefix(prefix)] = messages_after - messages_before
     return pulls_by_consumer
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from symphony_doctor.model.lookup import reported_consumers
 from symphony_doctor.model.words import first_few, join_names, plural
-from symphony_doctor.why.context import Note, RequestContext, failed, possible
+from symphony_doctor.why.context import Note, RequestContext, fault_note, possible_cause
 from symphony_doctor.why.pull_rules import limits_in
 from symphony_doctor.why.responses import ConsumerState, WatchedConsumer, clients_in
 
@@ -23,7 +23,7 @@ def refused_pulls(context: RequestContext, *, is_sure: bool) -> Iterator[Note]:
             title = f"Consumer {name} refuses pulls: {refusal.reason}"
             pulls = plural(watched.pulls, "pull")
             detail = f"It refused {watched.refused[rule]} of {pulls}. {_TIMEOUT_HINT}{_receivers_sentence(watched)}"
-            yield failed(title, refusal.fix, detail, is_sure=is_sure)
+            yield fault_note(title, refusal.fix, detail, is_sure=is_sure)
 
 
 def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
@@ -44,7 +44,7 @@ def unreceived_pulls(context: RequestContext) -> Iterator[Note]:
         "deleted or without a leader, or the stream lacks allow_direct."
     )
     fix = "Check the names of the stream and the consumer in the client. If the consumer was deleted, create it again"
-    yield possible(title, fix, detail)
+    yield possible_cause(title, fix, detail)
 
 
 def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
@@ -79,7 +79,7 @@ def _pull_limits_note(context: RequestContext, consumer: ConsumerState, limits: 
     """Return the possible cause that a consumer refuses pulls, which were not seen, for breaking its ``limits``."""
     title = f"Consumer {consumer.name} has messages and no waiting pull, and limits pulls: {join_names(limits)}"
     detail = f"It refuses a pull that breaks such a limit. {_TIMEOUT_HINT} Its client may also be stopped or busy."
-    return possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
+    return possible_cause(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
 
 
 def _unserved_pulls_note(
@@ -93,11 +93,11 @@ def _unserved_pulls_note(
     title = f"Consumer {consumer.name} has messages, and delivered none for {plural(pull_count, 'pull')}"
     fix = "Check the options of the client's fetch, and that the client may subscribe to its inbox"
     if are_pulls_compared:
-        return possible(title, fix)
+        return possible_cause(title, fix)
     if limits := limits_in(consumer.config):
         detail = f"It refuses a pull that breaks its limits: {join_names(limits)}. {_TIMEOUT_HINT}"
-        return possible(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
-    return possible(title, f"{fix}. {_how_to_see_pulls(context)}")
+        return possible_cause(title, f"{_LIMIT_FIX}. {_how_to_see_pulls(context)}", detail)
+    return possible_cause(title, f"{fix}. {_how_to_see_pulls(context)}")
 
 
 def _how_to_see_pulls(context: RequestContext) -> str:

@@ -12,7 +12,7 @@ from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.subjects import covers, overlap
 from symphony_doctor.model.words import cut_middle, first_few
 from symphony_doctor.why.complaint import Complaint
-from symphony_doctor.why.context import Note, RequestContext, failed, gaps, unseen
+from symphony_doctor.why.context import Note, RequestContext, fault_note, gap_notes, note_that_no, unseen_note
 from symphony_doctor.why.paths import Origin
 from symphony_doctor.why.responses import AccountState, Share
 
@@ -41,13 +41,17 @@ def origin_stream(context: RequestContext, stream: Stream, origin: Origin) -> St
 
 
 def judge_imports(context: RequestContext, account: str, subject: str, kind: str = "") -> Iterator[Note]:
-    """Compare the declared imports of a subject with those in effect. Yield nothing if none is declared."""
+    """Yield whether the imports of a subject in an account's JWT are in effect; nothing if the JWT has none.
+
+    ``kind`` selects ``service`` or ``stream`` imports, or both if it is empty. If the JWT is unknown, yield why.
+    """
     declared = context.live.declared(account)
     if declared is None:
-        # shown as "no JWT of ... was read"; if the servers were not asked at all, the reason for that is shown
-        yield unseen(
-            f"JWT of {context.account_name(account)} was read" if context.live.accounts else context.live.lacking
-        )
+        were_servers_asked = bool(context.live.accounts)
+        if were_servers_asked:
+            yield note_that_no(f"JWT of {context.account_name(account)} was read")
+        else:
+            yield unseen_note(context.live.lacking)
         return
     for share in imports_for(context, account, subject, kind):
         yield from _judge_import(context, account, share, declared.imports)
@@ -62,10 +66,10 @@ def _judge_import(
     the check for broken imports, and the bare fact. ``all_imports`` are all that the account's JWT declares.
     """
     state_by_node = context.live.in_effect(account)
-    if account_gaps := gaps(context.live.accounts[account].items()):
+    if account_gaps := gap_notes(context.live.accounts[account].items()):
         yield from account_gaps
     elif not state_by_node:
-        yield unseen("server has the account in use")
+        yield note_that_no("server has the account in use")
 
     exporter_name = context.account_name(declared_import.account)
     label = f"{declared_import.type} import of {declared_import.local} from {exporter_name}"
@@ -75,14 +79,14 @@ def _judge_import(
             yield Note(f"the {label} is in effect", node)
             continue
         if refusal := _why_import_is_refused(context, account, declared_import):
-            yield failed(title, refusal.fix, refusal.detail, node)
+            yield fault_note(title, refusal.fix, refusal.detail, node)
         broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
         # the check AC011 describes only one broken import of an account, so with several it may be about another
         if len(broken_imports) == 1:
             yield from context.finding_notes("AC011", about=Complaint(account=account))
         yield from context.finding_notes("AC011", about=Complaint(account=declared_import.account), is_sure=False)
         fix = f"Export this {declared_import.type} from {exporter_name}. Then push both accounts"
-        yield failed(title, fix, node=node)
+        yield fault_note(title, fix, node=node)
 
 
 def _is_in_effect(declared: Share, state: AccountState) -> bool:

@@ -8,7 +8,7 @@ from symphony_doctor.formats.nats.known_errors import known_error
 from symphony_doctor.model import retention
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.evidence import Missing, Reason, Seen
+from symphony_doctor.model.evidence import Reason, Seen
 from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import own_subjects
@@ -20,16 +20,17 @@ from symphony_doctor.why.context import (
     MISSPELT,
     Note,
     RequestContext,
-    failed,
-    gaps,
-    nearest,
-    possible,
-    unchecked,
-    unseen,
+    fault_note,
+    gap_notes,
+    note_that_no,
+    possible_cause,
+    suggest_names,
+    unchecked_note,
+    unseen_note,
 )
 from symphony_doctor.why.existence import gaps_in_streams, listed_streams, unanswered_streams
 from symphony_doctor.why.history import memory_loss
-from symphony_doctor.why.responses import ConsumerState, clients_in
+from symphony_doctor.why.responses import ConsumerState, Event, clients_in
 from symphony_doctor.why.settings.declarations import can_refuse_declaration
 
 _CONFIG_FIX = "Change the configuration of the stream, if this is not intended"
@@ -54,7 +55,7 @@ def stream_link(context: RequestContext) -> Iterator[Note]:
         yield from _judge_named_stream(context)
         return
     if not complaint.subject:
-        yield unseen("stream was named; use --bucket or --stream")
+        yield note_that_no("stream was named; use --bucket or --stream")
     for name in unanswered_streams(context):
         yield _leaderless_stream_note(context, name, is_sure=False)
 
@@ -74,7 +75,7 @@ def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
         if stream_gaps := gaps_in_streams(context):
             yield from stream_gaps
         else:
-            yield unseen(f"response from a leader of {stream.name}")
+            yield unseen_note(f"response from a leader of {stream.name}")
     else:
         yield Note(f"{stream.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
         loss_notes = list(memory_loss(context, stream, state))
@@ -98,7 +99,7 @@ def _leaderless_stream_note(context: RequestContext, stream_name: str, *, is_sur
         if down_node_names
         else "Check that the nodes of its replicas run and have routes"
     )
-    return failed(f"Stream {stream_name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
+    return fault_note(f"Stream {stream_name} exists, but no leader of it responds", fix, detail, is_sure=is_sure)
 
 
 def _judge_absent_stream(context: RequestContext) -> Iterator[Note]:
@@ -111,11 +112,11 @@ def _judge_absent_stream(context: RequestContext) -> Iterator[Note]:
     streams_with_name = [stream for stream in context.cluster.streams if stream.name == complaint.stream]
     other_accounts = first_few((context.account_name(stream.account) for stream in streams_with_name), 3)
     if other_accounts and not complaint.account:
-        yield unseen(f"account was named, and this stream exists in {other_accounts}")
+        yield note_that_no(f"account was named, and this stream exists in {other_accounts}")
         return
     stream_names = listed_streams(context)
     if complaint.stream in stream_names:
-        yield unseen(f"response from the node that leads {complaint.stream}")
+        yield unseen_note(f"response from the node that leads {complaint.stream}")
         return
 
     # the checks for a lost quorum, a meta group without a leader, and a missing system bucket
@@ -124,8 +125,8 @@ def _judge_absent_stream(context: RequestContext) -> Iterator[Note]:
     yield from context.finding_notes("DL006", "JS013", "JS020", "JS015", is_sure=False)
     if stream_gaps := gaps_in_streams(context):
         yield from stream_gaps
-        if similar_names := nearest(complaint.stream, stream_names, _TYPO_SIMILARITY):
-            yield unchecked(f"{complaint.stream} is not among the streams that were seen. {similar_names}")
+        if similar_names := suggest_names(complaint.stream, stream_names, _TYPO_SIMILARITY):
+            yield unchecked_note(f"{complaint.stream} is not among the streams that were seen. {similar_names}")
     else:
         yield _absent_stream_note(context, stream_names, other_accounts)
 
@@ -141,13 +142,13 @@ def _absent_stream_note(context: RequestContext, stream_names: set[str], other_a
         title = f"Account {context.account_name()} has no {complaint.stream_words}"
     else:
         title = f"No account has a {complaint.stream_words}"
-    detail = nearest(complaint.stream, stream_names, lead=MISSPELT)
+    detail = suggest_names(complaint.stream, stream_names, lead=MISSPELT)
     if _may_refuse_creation(context):
         return Note(f"{title}. {detail}")
     if other_accounts:
         detail = f"It exists in account {other_accounts}. {detail}"
     fix = f"Check the name and the account. If the stream is lost, {doctor_command('backup list')} shows its backups"
-    return failed(title, fix, detail)
+    return fault_note(title, fix, detail)
 
 
 def _may_refuse_creation(context: RequestContext) -> bool:
@@ -164,7 +165,9 @@ def _judge_storing(context: RequestContext, stream: Stream, state: StreamState) 
     is_read = bool(context.complaint.consumer) or subject.startswith("$JS.")
     # an error of the subscriber link, such as "no responders", can come from a write to a mirror
     if config.mirror and not is_read and context.error.first_link == "subscriber":
-        yield possible(f"{label} is a mirror, which takes no writes", "Let the owner of its origin make the change")
+        yield possible_cause(
+            f"{label} is a mirror, which takes no writes", "Let the owner of its origin make the change"
+        )
     if not is_read and retention.refuses_when_full(config) and retention.reached_limit(state):
         # the check for storage limits
         yield from context.finding_notes("JS009", is_sure=not context.complaint.is_read)
@@ -179,46 +182,51 @@ def _never_written_note(context: RequestContext, stream: Stream, state: StreamSt
     if _has_started_empty(context.cluster):
         detail = f"No stream is older than the start of the nodes: they started with empty stores. {detail}"
     fix = "Check the subject of the publishers. If the stream is older, see why it was lost, and restore a backup"
-    return possible(title, fix, detail)
+    return possible_cause(title, fix, detail)
 
 
 def _has_started_empty(cluster: Cluster) -> bool:
     """Tell whether all streams are known, and each was created after the earliest start of the running servers."""
     starts = [node.server.value.started_at for node in cluster.nodes if isinstance(node.server, Seen)]
-    if len(starts) != cluster.size or gaps((node.name, node.jetstream) for node in cluster.nodes):
+    if len(starts) != cluster.size or gap_notes((node.name, node.jetstream) for node in cluster.nodes):
         return False
     return all(stream.state and stream.state.created_at > min(starts) for stream in cluster.streams)
 
 
 def _judge_traces(context: RequestContext, stream_label: str) -> Iterator[Note]:
-    """Yield for each node whether the stream accepts, refuses or never gets a message that was traced from there.
-
-    In a trace, a ``js`` event is the arrival at a stream, and ``sm`` a subject mapping.
-    """
+    """Yield for each node whether the stream accepts, refuses or never gets a message that was traced from there."""
     for node, trace in context.live.traces.items():
-        if isinstance(trace, Missing):
-            text = f"not traced: {trace.why}"
-            # if an old server or the user's permissions prevent a trace, the link can still pass on its other evidence
-            is_impossible = trace.reason in {Reason.NOT_READ, Reason.NOT_ALLOWED}
-            yield Note(text, node) if is_impossible else unchecked(text, node)
+        if isinstance(trace, Seen):
+            yield from _judge_trace(context, stream_label, node, trace.value)
             continue
-        stream_events = [event for event in trace.value if event.type == "js"]
-        for event in stream_events:
-            if event.error:
-                error = known_error(event.error)
-                fix = error.advice if error and error.advice else _CONFIG_FIX
-                yield failed(f"{stream_label} refuses messages: {event.error}", fix)
-            else:
-                yield Note("it accepts a traced message", node)
-        is_mapped = any(event.type == "sm" for event in trace.value)
-        # without a subject in the complaint, one of the stream's subjects was traced
-        should_arrive = not context.complaint.subject and not is_mapped
-        if should_arrive and not stream_events:
-            # the checks for missing, unstable and incomplete routes
-            yield from context.finding_notes("RT006", "RT010", "RT011")
-            yield failed(
-                f"{stream_label} does not get a traced message", "Move its leader, and check the routes", node=node
-            )
+        text = f"not traced: {trace.why}"
+        # if an old server or the user's permissions prevent a trace, the link can still pass on its other evidence
+        is_impossible = trace.reason in {Reason.NOT_READ, Reason.NOT_ALLOWED}
+        yield Note(text, node) if is_impossible else unchecked_note(text, node)
+
+
+def _judge_trace(context: RequestContext, stream_label: str, node: str, events: list[Event]) -> Iterator[Note]:
+    """Yield whether the stream accepts, refuses or never gets a message that was traced through one node.
+
+    Among the trace's ``events``, ``js`` is the arrival at a stream, and ``sm`` a subject mapping.
+    """
+    arrivals = [event for event in events if event.type == "js"]
+    for arrival in arrivals:
+        if arrival.error:
+            error = known_error(arrival.error)
+            fix = error.advice if error and error.advice else _CONFIG_FIX
+            yield fault_note(f"{stream_label} refuses messages: {arrival.error}", fix)
+        else:
+            yield Note("it accepts a traced message", node)
+
+    is_mapped = any(event.type == "sm" for event in events)
+    # without a subject in the complaint, one of the stream's own subjects was traced
+    should_arrive = not context.complaint.subject and not is_mapped
+    if should_arrive and not arrivals:
+        # the checks for missing, unstable and incomplete routes
+        yield from context.finding_notes("RT006", "RT010", "RT011")
+        title = f"{stream_label} does not get a traced message"
+        yield fault_note(title, "Move its leader, and check the routes", node=node)
 
 
 def consumer_link(context: RequestContext) -> Iterator[Note]:
@@ -233,7 +241,7 @@ def consumer_link(context: RequestContext) -> Iterator[Note]:
         return  # nothing suggests that the request uses a consumer
 
     # the reasons why the list of consumers may be incomplete
-    consumer_gaps = gaps([("", evidence)])
+    consumer_gaps = gap_notes([("", evidence)])
     if not judged_consumers:
         other_names = [consumer.name for consumer in all_consumers]
         yield from _judge_absent_consumer(context, other_names, consumer_gaps)
@@ -244,7 +252,7 @@ def consumer_link(context: RequestContext) -> Iterator[Note]:
         # an incomplete list does not matter once the named consumer is in it
         yield from consumer_gaps
     if requested_consumers(context) is None:
-        yield unchecked("the configuration and the waiting pulls were not read")
+        yield unchecked_note("the configuration and the waiting pulls were not read")
 
 
 def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) -> Iterator[Note]:
@@ -264,15 +272,17 @@ def _consumer_findings(context: RequestContext, consumers: list[ConsumerState]) 
 def _judge_absent_consumer(
     context: RequestContext, other_names: list[str], consumer_gaps: list[Note]
 ) -> Iterator[Note]:
-    """Judge a named consumer that was not seen. It fails only if the list of consumers has no gaps.
+    """Yield notes on a named consumer that was not seen. It fails only if the list of consumers is complete.
 
-    ``other_names`` are the consumers that were seen, and ``consumer_gaps`` the reasons why some may have been missed.
+    Even then it is not a cause if the client has a specific error, because that may have refused its creation.
+    ``other_names`` are the consumers that were seen, and ``consumer_gaps`` the reasons why some may have been
+    missed.
     """
     complaint = context.complaint
     if consumer_gaps:
         yield from consumer_gaps
-        if similar := nearest(complaint.consumer, other_names, _TYPO_SIMILARITY):
-            yield unchecked(f"{complaint.consumer} is not among the consumers that were seen. {similar}")
+        if similar := suggest_names(complaint.consumer, other_names, _TYPO_SIMILARITY):
+            yield unchecked_note(f"{complaint.consumer} is not among the consumers that were seen. {similar}")
         return
     if complaint.stream:
         title = f"Stream {complaint.stream} has no consumer {complaint.consumer}"
@@ -283,9 +293,9 @@ def _judge_absent_consumer(
         yield Note(title)
         return
     detail = "Servers delete a consumer without a client after its inactive_threshold: 5 s if it has no durable_name. "
-    detail += nearest(complaint.consumer, other_names, lead=MISSPELT)
+    detail += suggest_names(complaint.consumer, other_names, lead=MISSPELT)
     fix = "Check the name. Else create the consumer again, as a durable one or with a longer inactive_threshold"
-    yield failed(title, fix, detail)
+    yield fault_note(title, fix, detail)
 
 
 def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
@@ -297,7 +307,7 @@ def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterato
     is_named = bool(context.complaint.consumer)
     # only a leader reports true counts
     if consumer.is_of_follower:
-        yield unseen(f"response from a leader of {consumer.name}")
+        yield unseen_note(f"response from a leader of {consumer.name}")
         return
     readers = "".join(f", read by {peer.label}" for _, peer in clients_in(context.live.readers)[:3])
     yield Note(
@@ -305,7 +315,7 @@ def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterato
     )
     # the table of settings judges a pause if the configuration was read
     if consumer.paused and "pause_until" not in consumer.config:
-        yield failed(f"{name} is paused", "Resume it (`nats consumer resume`)", is_sure=is_named)
+        yield fault_note(f"{name} is paused", "Resume it (`nats consumer resume`)", is_sure=is_named)
     yield from pull_notes.without_delivery(context, consumer)
     if is_named:
         yield from _judge_backlog(context, consumer)
@@ -319,9 +329,9 @@ def _judge_backlog(context: RequestContext, consumer: ConsumerState) -> Iterator
     name = f"Consumer {consumer.name}"
     has_client = consumer.num_waiting or consumer.push_bound or consumer.num_ack_pending
     if consumer.num_pending and not (has_client or pull_notes.count_of_pulls(context, consumer.name)):
-        yield possible(f"{name} has messages, but no client waits for them", "Start or reconnect its client")
+        yield possible_cause(f"{name} has messages, but no client waits for them", "Start or reconnect its client")
     has_backlog = consumer.num_pending or consumer.num_ack_pending
     has_never_delivered = consumer.deliveries == 0
     if not has_backlog and (context.complaint.error or has_never_delivered):
         fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
-        yield possible(f"{name} reports no message to deliver", fix)
+        yield possible_cause(f"{name} reports no message to deliver", fix)

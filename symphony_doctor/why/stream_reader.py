@@ -214,6 +214,7 @@ def _direct_revision(request: str, reply: Message | Missing) -> Evidence[Revisio
     if reply.status == _NOT_FOUND:
         return Seen(None, request)
     headers = headers_in(reply.headers, prefer_last=True)
+    # a direct get returns the metadata in headers; a reply that lacks them is not a stored message
     with suppress(KeyError, msgspec.ValidationError):
         fields = {
             "subject": headers["Nats-Subject"],

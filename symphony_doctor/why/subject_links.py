@@ -14,13 +14,14 @@ from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import (
     Note,
     RequestContext,
-    failed,
-    gaps,
-    nearest,
-    possible,
-    unchecked,
+    fault_note,
+    gap_notes,
+    note_that_no,
+    possible_cause,
+    suggest_names,
     unchecked_gaps,
-    unseen,
+    unchecked_note,
+    unseen_note,
 )
 from symphony_doctor.why.existence import gaps_in_streams, is_proven_unsubscribed, unanswered_streams
 from symphony_doctor.why.library_read import DOMAIN_FIX
@@ -87,7 +88,7 @@ def _judge_missing_import(context: RequestContext, subject: str) -> Iterator[Not
                 f"from {context.account_name(declared_import.account)} as {declared_import.local}"
             )
             detail = nearest_import(context, context.complaint.account, subject, declared_import.type)
-            yield failed(title, f"Use {declared_import.local}", detail, is_sure=has_no_subscriber)
+            yield fault_note(title, f"Use {declared_import.local}", detail, is_sure=has_no_subscriber)
     yield from _unused_exports(context, subject)
     yield Note(f"{account_name} has no import of {subject}" if subject else f"{account_name} has no import")
 
@@ -103,7 +104,9 @@ def _unused_exports(context: RequestContext, subject: str) -> Iterator[Note]:
         matching = [export.subject for export in exports if overlap(export.subject, subject)]
         if matching and account.key != context.complaint.account:
             title = f"Account {account.name} exports {matching[0]}, and {context.account_name()} has no import of it"
-            yield possible(title, "If the messages come from there, import it", "Its subscribers have received none.")
+            yield possible_cause(
+                title, "If the messages come from there, import it", "Its subscribers have received none."
+            )
             return
 
 
@@ -116,7 +119,7 @@ def subscriber_link(context: RequestContext) -> Iterator[Note]:
     stream = context.stream
     if not complaint.subject:
         if not complaint.stream:
-            yield unseen("subject was named; use --subject")
+            yield note_that_no("subject was named; use --subject")
         return
 
     is_subject_of_stream = complaint.stream and not complaint.subject.startswith("$JS.")
@@ -160,7 +163,7 @@ def _judge_receivers(context: RequestContext) -> Iterator[Note]:
         yield from unchecked_gaps(live.traces.items())
     if listed_receivers and not delivering_nodes:
         for gap in subscription_gaps:
-            yield unchecked(gap.text, gap.node)
+            yield unchecked_note(gap.text, gap.node)
 
     # the conclusion
     for node in sorted(conclusive_nodes):
@@ -173,14 +176,16 @@ def _subscription_gaps(context: RequestContext) -> list[Note]:
     """Return the reasons why a subscriber may have been missed: unread subscriptions, clients or account JWTs."""
     live = context.live
     if not live.hops:
-        return [unseen(live.lacking)]
+        return [unseen_note(live.lacking)]
     notes = []
     for hop in live.hops:
-        notes += gaps(hop.subscriptions.items())
+        notes += gap_notes(hop.subscriptions.items())
     for hop in live.hops:
-        notes += gaps(hop.clients.items())
+        notes += gap_notes(hop.clients.items())
     unread_accounts = [hop.account for hop in live.hops if hop.account and live.declared(hop.account) is None]
-    notes += [unseen(f"JWT of {context.account_name(account)}, which has its imports") for account in unread_accounts]
+    notes += [
+        unseen_note(f"JWT of {context.account_name(account)}, which has its imports") for account in unread_accounts
+    ]
     return notes
 
 
@@ -224,9 +229,9 @@ def _no_receiver(context: RequestContext, subscription_gaps: list[Note], *, is_t
     if not is_traced and subscription_gaps:
         yield from subscription_gaps
     elif not is_traced and any(can_leave_cluster(context, hop.account) for hop in context.live.hops):
-        yield unseen("subscriber in this cluster; leaf nodes and gateways are not examined")
+        yield unseen_note("subscriber in this cluster; leaf nodes and gateways are not examined")
     elif unanswered := unanswered_streams(context):
-        yield unseen(f"response from {first_few(unanswered, 3)}, which may take the subject")
+        yield unseen_note(f"response from {first_few(unanswered, 3)}, which may take the subject")
     else:
         yield _no_subscriber_note(context, context.live.hops[-1], is_sure=True)
 
@@ -250,13 +255,15 @@ def _judge_undelivered_traces(
         for event in events:
             is_egress_to_client = event.type == "eg" and event.kind == CLIENT
             if is_egress_to_client and event.error:
-                yield possible(f"The server does not deliver to {event.name}: {event.error}", "Check its permissions")
+                yield possible_cause(
+                    f"The server does not deliver to {event.name}: {event.error}", "Check its permissions"
+                )
         if delivering_nodes and node not in delivering_nodes:
             # the checks for missing, unstable and incomplete routes
             yield from context.finding_notes("RT006", "RT010", "RT011")
             title = f"A message on {context.complaint.subject} does not reach its subscriber through {node}"
             fix = f"Check the routes of {node}, and their `permissions` in nats.config"
-            yield failed(title, fix, f"It does through {first_few(sorted(delivering_nodes), 3)}.")
+            yield fault_note(title, fix, f"It does through {first_few(sorted(delivering_nodes), 3)}.")
 
 
 def _account_suffix(context: RequestContext, hop: Hop) -> str:
@@ -276,7 +283,7 @@ def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
             )
         yield Note(f"stream {stream.name}{_account_suffix(context, hop)} has this subject")
         if is_proven_unsubscribed(hop):
-            yield unchecked(f"no server reports a subscription of {stream.name}")
+            yield unchecked_note(f"no server reports a subscription of {stream.name}")
 
 
 def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
@@ -307,7 +314,7 @@ def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
         yield Note("the servers respond to it")
     elif not hop.account and subscriptions:
         accounts = {context.account_name(subscription.account) for subscription in subscriptions}
-        yield unseen(f"account was named; it has subscriptions only in {first_few(sorted(accounts), 3)}")
+        yield note_that_no(f"account was named; it has subscriptions only in {first_few(sorted(accounts), 3)}")
 
 
 def _is_served_by_servers(context: RequestContext, hop: Hop, subscriptions: list[Subscription]) -> bool:
@@ -338,13 +345,13 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
     if user and _is_reply_denied(context, hop.account, user, sample_reply_subject):
         title = f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>"
         fix = "Allow responses in the permissions of its user (`nsc edit user --allow-pub-response`)"
-        yield possible(title, fix, denying_setting(context, user, "publish", sample_reply_subject))
+        yield possible_cause(title, fix, denying_setting(context, user, "publish", sample_reply_subject))
     elif has_only_received:
         detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
         if not is_imported and not gaps_in_streams(context):
             detail += " No stream takes this subject, so a JetStream publish gets no response either."
         fix = "Check that the service runs and replies. A client that only listens turns 'no responders' into a timeout"
-        yield possible(f"The subscriber {peer.label} does not reply", fix, detail)
+        yield possible_cause(f"The subscriber {peer.label} does not reply", fix, detail)
 
 
 def _is_reply_denied(context: RequestContext, account: str, user: Jwt, reply_subject: str) -> bool:
@@ -370,8 +377,8 @@ def _stream_export_notes(context: RequestContext) -> list[Note]:
     if context.error.is_transient and not context.stream:
         title = f"{subject} leaves {context.account_name()} through a stream export, which carries no replies"
         fix = "For requests, export it as a service from the account that responds, and import it here"
-        return [possible(title, fix)]
-    return [unseen("importing account was named for this stream export; ask again with its --account")]
+        return [possible_cause(title, fix)]
+    return [note_that_no("importing account was named for this stream export; ask again with its --account")]
 
 
 def _no_subscriber_note(context: RequestContext, hop: Hop, *, is_sure: bool) -> Note:
@@ -390,24 +397,24 @@ def _no_subscriber_note(context: RequestContext, hop: Hop, *, is_sure: bool) -> 
     if has_only_stream_import:
         exporter = context.account_name(stream_imports[0].account)
         detail = f"Its import has type = stream, which only carries messages from {exporter} to here."
-        return failed(title, "Start the subscriber. For requests, export and import a service instead", detail)
+        return fault_note(title, "Start the subscriber. For requests, export and import a service instead", detail)
 
     is_api_of_domain = re.match(r"\$JS\.[^.]+\.API\.", hop.subject)
     if is_api_of_domain:
-        return failed(title, DOMAIN_FIX)
+        return fault_note(title, DOMAIN_FIX)
 
     sentences = [_describe_way_to(context, hop)]
     if other_accounts := first_few(_other_subscribing_accounts(context), 3):
         sentences.append(f"It has a subscriber in account {other_accounts}, and no import leads there.")
         sentences.append(nearest_import(context, complaint.account, hop.subject, "service"))
         fix = "Connect with a user of that account, or export the subject there and import it here"
-        return failed(title, fix, " ".join(filter(None, sentences)))
+        return fault_note(title, fix, " ".join(filter(None, sentences)))
 
-    sentences.append(nearest(hop.subject, _served_subjects(context, hop), min_similarity=0.4))
+    sentences.append(suggest_names(hop.subject, _served_subjects(context, hop), min_similarity=0.4))
     if hop.account == complaint.account and not complaint.stream:
         sentences += _nearest_settings(context, hop.subject)
     fix = "Correct the subject, start the service that responds, or add the subject to a stream"
-    return failed(title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
+    return fault_note(title, fix, " ".join(filter(None, sentences)), is_sure=is_sure)
 
 
 def _describe_way_to(context: RequestContext, hop: Hop) -> str:
@@ -429,7 +436,7 @@ def _nearest_settings(context: RequestContext, subject: str) -> Iterator[str]:
         yield nearest_import(context, account, subject, "service")
     is_unmapped = subject == context.complaint.subject
     if declared.mappings and is_unmapped:
-        yield nearest(subject, declared.mappings, lead="None of its mappings matches. The nearest is that of")
+        yield suggest_names(subject, declared.mappings, lead="None of its mappings matches. The nearest is that of")
 
     # a timeout or "no responders" can be of a service, so a stream is named only if the error mentions one
     if not re.search("(?i)stream", context.complaint.error):

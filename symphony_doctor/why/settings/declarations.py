@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few, join_names
-from symphony_doctor.why.context import Note, RequestContext, failed
+from symphony_doctor.why.context import Note, RequestContext, fault_note
 from symphony_doctor.why.operations import Operation
 from symphony_doctor.why.settings.conditions.writes import seen_headers
 from symphony_doctor.why.settings.model import Field, Kind, Owner, Setting, Unit, value_words
@@ -222,7 +222,7 @@ def _difference_note(differences: list[_Difference]) -> Note:
 
     field_names = first_few((difference.requested.name for difference in differences), 3)
     title = f"The client's declaration differs from {existing.label} in {field_names}"
-    return failed(title, _SAME_VALUES, " ".join(sentences))
+    return fault_note(title, _SAME_VALUES, " ".join(sentences))
 
 
 def _unseen_difference_note(context: RequestContext, existing: Owner) -> Note:
@@ -238,7 +238,7 @@ def _unseen_difference_note(context: RequestContext, existing: Owner) -> Note:
     if changed_settings:
         labels = (f"{setting.name} ({_effective_text(setting)})" for setting in changed_settings)
         detail += f" These are not the default: {first_few(labels, 4)}."
-    note = failed(f"The client declares {existing.label} with other settings than it has", _SAME_VALUES, detail)
+    note = fault_note(f"The client declares {existing.label} with other settings than it has", _SAME_VALUES, detail)
     return replace(note, asks_to_listen=True)
 
 
@@ -327,7 +327,7 @@ def _named_fields_note(context: RequestContext, named_settings: list[Setting], e
         fix = f"Correct {field_names} in the client"
 
     title = _refused_fields_title(settings, request)
-    note = failed(title, fix, " ".join(sentences), is_sure=not context.error.is_routine)
+    note = fault_note(title, fix, " ".join(sentences), is_sure=not context.error.is_routine)
     return replace(note, asks_to_listen=not is_request_seen)
 
 

@@ -14,7 +14,7 @@ from symphony_doctor.model.evidence import Reason
 from symphony_doctor.model.sizes import size_words
 from symphony_doctor.model.words import first_few, uncapitalised
 from symphony_doctor.why.clients import Involvement, known_users, recently_disconnected, was_ended_for_fault
-from symphony_doctor.why.context import LinkState, Note, RequestContext, failed
+from symphony_doctor.why.context import LinkState, Note, RequestContext, fault_note
 from symphony_doctor.why.log_warnings import warning_notes
 from symphony_doctor.why.responses import DUPLICATE, STORED
 from symphony_doctor.why.settings.conditions.writes import seen_headers
@@ -257,7 +257,7 @@ def _setting_note(setting: Setting, settings: list[Setting], alternatives: list[
 
     title = _with_alike_servers(setting, settings).statement
     detail = " ".join(filter(None, sentences))
-    return failed(title, fix, detail, is_sure=is_sure)
+    return fault_note(title, fix, detail, is_sure=is_sure)
 
 
 def _usage_sentence(setting: Setting) -> str:
