@@ -23,12 +23,14 @@ async def copies_from_members(node: PlannedNode, nodes: Sequence[PlannedNode]) -
     """Return the same as ``certificate_copies``, but raise ``CertificateNeeded`` with the bare instruction."""
     if node.is_member:
         return []
-    members = [_configured(member, nodes) for member in nodes if member.is_member]
-    return await tls_copies(_configured(node, nodes), members)
+    members = [_as_configured_node(member, nodes) for member in nodes if member.is_member]
+    return await tls_copies(_as_configured_node(node, nodes), members)
 
 
-def _configured(node: PlannedNode, nodes: Sequence[PlannedNode]) -> ConfiguredNode:
+def _as_configured_node(node: PlannedNode, nodes: Sequence[PlannedNode]) -> ConfiguredNode:
+    """Return a node with its planned nats.config, and with the host under which the other nodes reach it."""
+    all_routes = set[str]().union(*(other.network.routes for other in nodes))
     # each node has routes to all nodes but itself
-    routes = set[str]().union(*(other.network.routes for other in nodes))
-    host, _ = route_address(min(routes - set(node.network.routes), default="")) or ("", 0)
+    route_to_node = min(all_routes - set(node.network.routes), default="")
+    host, _ = route_address(route_to_node) or ("", 0)
     return ConfiguredNode(node.name, node.shell, node.after.nats or "", host)

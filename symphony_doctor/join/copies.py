@@ -1,4 +1,7 @@
-"""The room for the copies that a join makes of the primary's store: one to keep, and one for each inheriting node."""
+"""The disk space for the copies that a join makes of the primary's store.
+
+One copy is a backup on the primary. If the cluster has lost its quorum, each new node gets a copy as well.
+"""
 
 from __future__ import annotations
 
@@ -42,33 +45,53 @@ async def require_room(receivers: Sequence[PlannedNode], streams: Iterable[Strea
 
 
 async def require_room_to_continue(context: JoinContext) -> None:
-    """Raise ``InputError`` unless the remaining copies fit, for an interrupted join whose cluster has not run."""
+    """Raise ``InputError`` unless the disks have room for the copies that an interrupted join still has to make.
+
+    It applies to a join whose cluster has not run yet.
+    """
     record = context.record
     primary = context.primary
+    copies = await _remaining_copies(context)
+    size = await size_of(primary.shell, f"{primary.before.store}/jetstream")
+    if shortage := await _shortage(copies, primary, size, record.streams, record.server_version):
+        can_move_earlier_backup = record.saved and not record.inherits
+        if can_move_earlier_backup:
+            shortage += f". To make room, you can move the earlier copy {record.saved} to another disk"
+        raise InputError(f"{shortage}. Then run the same command again")
+
+
+async def _remaining_copies(context: JoinContext) -> list[_Copy]:
+    """Return the copies of the primary's store that an interrupted join still has to make.
+
+    These are the backup on the primary and, if the new nodes start from the primary's store, one for each node that
+    lacks it. Each comes with the size of the partial files that an earlier attempt has left, because it replaces them.
+    """
+    record = context.record
+    primary = context.primary
+    new_nodes_get_store = record.inherits
     copies = []
-    # a single instance may have run since an earlier copy, so it is copied again
-    if not record.inherits or record.phase is Phase.RECORDED:
-        folder = context.kept_storage(primary.before).rpartition("/")[0]
+    # a single instance may have run since an earlier backup, so it is copied again
+    needs_backup = not new_nodes_get_store or record.phase is Phase.RECORDED
+    if needs_backup:
+        backup_folder, _, _ = context.kept_storage(primary.before).rpartition("/")
         partial_bytes = 0
-        for attempt in await primary.shell.names(folder):
-            partial_bytes += await size_of(primary.shell, *remains_of(f"{folder}/{attempt}/jetstream{PARTIAL_SUFFIX}"))
+        for attempt in await primary.shell.names(backup_folder):
+            partial_paths = remains_of(f"{backup_folder}/{attempt}/jetstream{PARTIAL_SUFFIX}")
+            partial_bytes += await size_of(primary.shell, *partial_paths)
         copies.append(_Copy(primary, partial_bytes))
-    if record.inherits:
+    if new_nodes_get_store:
         for node in context.others:
             path = f"{node.after.store}/jetstream"
             # before this phase, the directory is the node's former store
             has_copy = record.phase is Phase.CONFIGURED and await node.shell.exists(path)
             if not has_copy:
-                copies.append(_Copy(node, await size_of(node.shell, f"{path}{PARTIAL_SUFFIX}")))
-    size = await size_of(primary.shell, f"{primary.before.store}/jetstream")
-    if shortage := await _shortage(copies, primary, size, record.streams, record.server_version):
-        if record.saved and not record.inherits:
-            shortage += f". To make room, you can move the earlier copy {record.saved} to another disk"
-        raise InputError(f"{shortage}. Then run the same command again")
+                partial_bytes = await size_of(node.shell, f"{path}{PARTIAL_SUFFIX}")
+                copies.append(_Copy(node, partial_bytes))
+    return copies
 
 
 async def free_beside_copy(node: PlannedNode, primary: PlannedNode, copy_bytes: int) -> int:
-    """Return the free bytes for a node's server once the primary has the copy that it keeps."""
+    """Return the free bytes for a node's server after the primary's store, of ``copy_bytes``, is backed up."""
     disk = await _server_disk(node, primary)
     copy_disk = await _disk_of(primary.before, primary.before.store)
     return disk.free_bytes - copy_bytes if disk.identity == copy_disk.identity else disk.free_bytes
@@ -77,19 +100,24 @@ async def free_beside_copy(node: PlannedNode, primary: PlannedNode, copy_bytes: 
 async def _shortage(
     copies: Sequence[_Copy], primary: PlannedNode, size: int, streams: Iterable[StreamRecord], version: str
 ) -> str:
-    """Return why copies of ``size`` bytes each must not be made; empty if they may."""
+    """Return a sentence on the first disk that has too little room for its copies; an empty string if all fit.
+
+    Each copy has ``size`` bytes, and the copies on one disk add up. If a server has its streams on that disk too, it
+    must still have room for its store, and for the ``max_bytes`` that the streams reserve.
+    """
     reserved_bytes = sum(max(0, stream.config.get("max_bytes") or 0) for stream in streams if stream.is_file)
     disks = [await _disk_of(copy.node.after, copy.node.after.store) for copy in copies]
-    needed = Counter[tuple[str, str]]()
-    released = Counter[tuple[str, str]]()
+    needed_bytes = Counter[tuple[str, str]]()
+    released_bytes = Counter[tuple[str, str]]()
     for copy, disk in zip(copies, disks, strict=True):
-        needed[disk.identity] += size
-        released[disk.identity] += copy.partial_bytes
+        needed_bytes[disk.identity] += size
+        released_bytes[disk.identity] += copy.partial_bytes
     for copy, disk in zip(copies, disks, strict=True):
-        is_used_by_server = (await _server_disk(copy.node, primary)).identity == disk.identity
+        server_disk = await _server_disk(copy.node, primary)
+        is_used_by_server = server_disk.identity == disk.identity
         reason = lack_of_room(
-            needed[disk.identity],
-            free_bytes=disk.free_bytes + released[disk.identity],
+            needed_bytes[disk.identity],
+            free_bytes=disk.free_bytes + released_bytes[disk.identity],
             store_bytes=size if is_used_by_server else 0,
             reserved_bytes=reserved_bytes if is_used_by_server else 0,
             config=copy.node.after.config,

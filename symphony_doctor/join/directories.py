@@ -18,24 +18,37 @@ _STORE: Final = "jetstream.store_dir"
 
 
 async def require_usable_directories(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a member's store is an unfinished copy, or a node's files cannot be replaced."""
+    """Raise ``InputError`` unless a join can use the files and directories of all nodes.
+
+    No path that it writes may be behind an unsafe symbolic link. The store of a member must not be an unfinished copy.
+    The accounts and the store of a new node are moved aside, so they must not be mount points.
+    """
     for node in nodes:
         for path, _ in node.changes():
             await _locate_safely(node, path)
         if node.is_member:
-            await _locate_safely(node, node.before.store)
-            if await node.shell.exists(f"{node.before.store}/{UNFINISHED_COPY}"):
-                raise InputError(f"{node.name}: the copy of its store is not complete. {repair_advice()}")
-            continue
-        paths = {node.before.accounts, node.after.accounts}
-        paths.update(f"{layout.store}/jetstream" for layout in (node.before, node.after))
-        for path in sorted(paths):
-            place = await _locate_safely(node, path)
-            if place.is_mount_point:
-                raise InputError(
-                    f"{node.name}: {path} is a mount point, which a join cannot move aside. "
-                    "In its nats.config, choose a directory inside that volume"
-                )
+            await _require_complete_store(node)
+        else:
+            await _require_movable_directories(node)
+
+
+async def _require_complete_store(member: PlannedNode) -> None:
+    await _locate_safely(member, member.before.store)
+    if await member.shell.exists(f"{member.before.store}/{UNFINISHED_COPY}"):
+        raise InputError(f"{member.name}: the copy of its store is not complete. {repair_advice()}")
+
+
+async def _require_movable_directories(node: PlannedNode) -> None:
+    """Raise ``InputError`` if a node's accounts or store, in its old or new configuration, cannot be moved aside."""
+    paths = {node.before.accounts, node.after.accounts}
+    paths.update(f"{layout.store}/jetstream" for layout in (node.before, node.after))
+    for path in sorted(paths):
+        place = await _locate_safely(node, path)
+        if place.is_mount_point:
+            raise InputError(
+                f"{node.name}: {path} is a mount point, which a join cannot move aside. "
+                "In its nats.config, choose a directory inside that volume"
+            )
 
 
 async def _locate_safely(node: PlannedNode, path: str) -> Place:
@@ -47,15 +60,19 @@ async def _locate_safely(node: PlannedNode, path: str) -> Place:
 
 
 async def require_own_directories(nodes: Sequence[PlannedNode]) -> None:
-    """Raise ``InputError`` if a node would use the store of another, or move one of its directories aside."""
-    before = {node.name: await _identities(node.before) for node in nodes}
-    after = {node.name: await _identities(node.after) for node in nodes}
+    """Raise ``InputError`` if a node would use the store of another node, or would move another's directory aside."""
+    current_directories = {node.name: await _identities(node.before) for node in nodes}
+    planned_directories = {node.name: await _identities(node.after) for node in nodes}
     # a new node is named first, because its files are the ones to change
-    for node, other in sorted(permutations(nodes, 2), key=lambda pair: pair[0].is_member):
-        for setting, directory in after[other.name].items():
-            is_shared = any(map(directory.is_same, (before[node.name][setting], after[node.name][setting])))
+    new_nodes_first = sorted(permutations(nodes, 2), key=lambda pair: pair[0].is_member)
+    for node, other in new_nodes_first:
+        for setting, directory in planned_directories[other.name].items():
+            current = current_directories[node.name][setting]
+            planned = planned_directories[node.name][setting]
+            is_shared = directory.is_same(current) or directory.is_same(planned)
             # the accounts of a member stay where they are
-            if is_shared and (setting == _STORE or not node.is_member):
+            must_be_exclusive = setting == _STORE or not node.is_member
+            if is_shared and must_be_exclusive:
                 raise InputError(
                     f"{node.name}: {setting} leads to {directory.real_path}, which {other.name} uses. Give "
                     f"{node.name} another volume, or choose another directory in its nats.config"

@@ -23,12 +23,17 @@ _LOGIN: Final = re.compile(r"(?<=://)([^@]*@)?")
 
 
 def fenced(nodes: Sequence[PlannedNode], mark: str) -> tuple[PlannedNode, ...]:
-    """Return the nodes with a new route password. It follows from the seeds and the ``mark`` of the join."""
+    """Return the nodes with a new route password.
+
+    The password is derived from the primary's seeds and from ``mark``, the ID of the join. So a continued join gets
+    the same password.
+    """
     password = "p" + hmac.new(nodes[0].before.symphony or b"", mark.encode(), "sha256").hexdigest()[:31]
     return tuple(_with_password(node, password) for node in nodes)
 
 
 def _with_password(node: PlannedNode, password: str) -> PlannedNode:
+    """Return a node whose planned nats.config requires the password on its route port, and sends it on its routes."""
     text = node.after.nats or ""
     file = node.shell.path(NATS)
     if source_at(text, file, _AUTHORIZATION) is None:

@@ -1,6 +1,6 @@
 """Backup and restore of memory streams across a restart of their only server.
 
-A stream is first held: it accepts and delivers nothing, so its server acknowledges no message that the backup lacks.
+A stream is first frozen: it accepts and delivers nothing, so its server acknowledges no message that the backup lacks.
 Until the restore, a placeholder stream has its name, because a client that recreated it would block the restore.
 """
 
@@ -28,7 +28,7 @@ from symphony_doctor.model.mirroring import Origins, Refill, is_system_view
 from symphony_doctor.model.server_versions import NEW_ARCHIVES
 from symphony_doctor.polling import poll
 
-_HELD: Final = "held"
+_FROZEN: Final = "held"
 _PLACEHOLDER: Final = "placeholder"
 _PAUSE: Final = timedelta(hours=1)
 _IN_FLIGHT_SECONDS: Final = 0.5
@@ -60,28 +60,35 @@ class NamedLoss(Struct, frozen=True):
 
 def volatile(streams: Collection[StreamRecord]) -> list[StreamRecord]:
     """Return the memory streams whose messages or consumer positions no origin can restore."""
-    return [stream for stream in streams if not stream.is_file and (_positions(stream) or not _refills(stream))]
+    return [
+        stream
+        for stream in streams
+        if not stream.is_file and (_consumers_with_position(stream) or not _is_refilled_by_origin(stream))
+    ]
 
 
 def outvoted_streams(streams: Iterable[StreamRecord]) -> list[NamedLoss]:
-    """Return the streams whose empty replica a new node could elect, because they have no leader.
+    """Return a loss for each leaderless stream that has both empty replicas and replicas with messages.
 
-    A replica in memory is empty if its node restarted shortly before the leader's machine was lost.
+    A new node starts empty too, so it can elect the empty replica as the leader. A replica in memory is empty if its
+    node restarted shortly before the leader's machine was lost.
     """
     losses = []
     for stream in streams:
-        holders = sorted(server for server, last in stream.copies.items() if last)
-        if stream.leader in stream.copies or _refills(stream) or len(holders) in {0, len(stream.copies)}:
+        nodes_with_messages = sorted(server for server, sequence in stream.copies.items() if sequence)
+        has_leader = stream.leader in stream.copies
+        is_partly_empty = 0 < len(nodes_with_messages) < len(stream.copies)
+        if has_leader or _is_refilled_by_origin(stream) or not is_partly_empty:
             continue
         sentence = (
-            f"Stream {stream.name} has no leader, and its messages are only on {', '.join(holders)}. "
+            f"Stream {stream.name} has no leader, and its messages are only on {', '.join(nodes_with_messages)}. "
             "The new node can elect an empty replica, which loses them"
         )
         losses.append(NamedLoss(stream.name, sentence, stream.account))
     return losses
 
 
-def _refills(stream: StreamRecord) -> bool:
+def _is_refilled_by_origin(stream: StreamRecord) -> bool:
     return stream.is_mirror and (stream.refills or is_system_view(stream.config["mirror"]["name"], "memory"))
 
 
@@ -94,45 +101,65 @@ def refilled(cluster: Cluster) -> tuple[tuple[str, str], ...]:
 
 def with_refills(streams: Iterable[StreamRecord], keys: Iterable[tuple[str, str]]) -> tuple[StreamRecord, ...]:
     """Return the streams with ``refills`` set on those in ``keys``, the result of ``refilled``."""
-    marked = set(keys)
-    return tuple(replace(stream, refills=stream.key in marked) for stream in streams)
+    refilled_keys = set(keys)
+    return tuple(replace(stream, refills=stream.key in refilled_keys) for stream in streams)
 
 
-def _positions(stream: StreamRecord) -> list[str]:
+def _consumers_with_position(stream: StreamRecord) -> list[str]:
     return [consumer.name for consumer in stream.consumers if consumer.is_durable and consumer.delivered]
 
 
 def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
     """Return the reason why a memory stream cannot be backed up and restored; an empty string if it can.
 
-    ``cluster`` is the name of the target cluster, or empty for a standalone server.
+    ``cluster`` is the name of the cluster in which the stream is to be restored, or empty for a standalone server.
+    In a cluster, the stream's placement must allow ``server``.
     """
     if server.is_clustered and not server.leader:
         return "a server without a quorum cannot back it up"
     if server.version not in NEW_ARCHIVES:
         return f"NATS {server.version} cannot back it up"
     placement = stream.config.get("placement") or {}
-    wanted = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}
-    if cluster and (not wanted <= set(server.tags) or (placement.get("cluster") or cluster) != cluster):
+    required_tags = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}
+    required_cluster = placement.get("cluster") or cluster
+    matches_placement = required_tags <= set(server.tags) and required_cluster == cluster
+    if cluster and not matches_placement:
         return f"its placement does not match {server.name}"
     return ""
 
 
 def restart_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
-    """Yield the losses that a restart of the only server causes despite the backups."""
+    """Yield the losses that a restart of the only server causes despite the backups.
+
+    ``cluster`` is the name of the cluster that the server is in afterwards, or empty for a standalone server.
+    """
+    yield from _memory_stream_losses(streams, server, cluster)
+    yield from _memory_consumer_losses(streams)
+
+
+def _memory_stream_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
+    """Yield a loss for each memory stream that cannot be backed up, or whose backup lacks some acknowledgements."""
     for stream in volatile(streams):
         # a work queue can be empty at this moment, and have messages at the next
-        if stream.last and (why := obstacle(stream, server, cluster)):
-            positions = " and the positions of its consumers" if _positions(stream) else ""
-            sentence = f"Stream {stream.name} is in memory, and {why}. It loses {stream.messages:,} messages{positions}"
+        has_had_messages = bool(stream.last)
+        refusal = obstacle(stream, server, cluster) if has_had_messages else ""
+        if refusal:
+            positions = " and the positions of its consumers" if _consumers_with_position(stream) else ""
+            sentence = (
+                f"Stream {stream.name} is in memory, and {refusal}. It loses {stream.messages:,} messages{positions}"
+            )
             yield NamedLoss(stream.name, sentence, stream.account)
-        elif server.is_clustered and _positions(stream):
+        elif server.is_clustered and _consumers_with_position(stream):
             # stream_backup.go, consumerStateFromInfo: a cluster saves only the acknowledgement floor
             yield NamedLoss(
                 stream.name,
                 f"Stream {stream.name} is in memory. Its consumers deliver again what they acknowledged out of order",
                 stream.account,
             )
+
+
+def _memory_consumer_losses(streams: Iterable[StreamRecord]) -> Iterator[NamedLoss]:
+    """Yield a loss for each file stream with durable consumers that have their position only in memory."""
     for stream in streams:
         names = [
             consumer.name
@@ -140,37 +167,44 @@ def restart_losses(streams: Collection[StreamRecord], server: ServerState, clust
             if consumer.is_durable and not consumer.is_kept and consumer.delivered
         ]
         if stream.is_file and names:
-            what = f"Consumer {names[0]} has its" if len(names) == 1 else f"Consumers {', '.join(names)} have their"
-            sentence = f"{what} position in memory. Stream {stream.name} delivers its messages again"
+            subject = f"Consumer {names[0]} has its" if len(names) == 1 else f"Consumers {', '.join(names)} have their"
+            sentence = f"{subject} position in memory. Stream {stream.name} delivers its messages again"
             yield NamedLoss(stream.name, sentence, stream.account)
 
 
 def placeholder(stream: StreamRecord) -> dict[str, Any]:
     """Return the configuration of an empty stream that accepts no message."""
     # an account can require max_bytes
-    kept: dict[str, Any] = {key: stream.config[key] for key in ("name", "storage", "max_bytes") if key in stream.config}
-    return closed({**kept, "num_replicas": 1}, _PLACEHOLDER)
+    settings: dict[str, Any] = {
+        key: stream.config[key] for key in ("name", "storage", "max_bytes") if key in stream.config
+    }
+    return closed({**settings, "num_replicas": 1}, _PLACEHOLDER)
 
 
 async def hold(client: JetStream, streams: Iterable[StreamRecord]) -> None:
-    """Freeze streams for their backup: detach their subjects and pause their durable consumers."""
-    end = (datetime.now(UTC) + _PAUSE).isoformat()
+    """Freeze streams for their backup: detach their subjects and pause their durable consumers.
+
+    Their server then acknowledges no message that the backup lacks.
+    """
+    pause_end = (datetime.now(UTC) + _PAUSE).isoformat()
 
     async def freeze(stream: StreamRecord) -> None:
-        if stream.config.get("subjects") and not stream.config.get("sealed"):
-            await close_stream(client, closed({**stream.config, "republish": None}, _HELD))
-        durable = [consumer.name for consumer in stream.consumers if consumer.is_durable]
-        for name in durable:
-            await client.pause_consumer(stream.name, name, end)
-        await asyncio.sleep(_IN_FLIGHT_SECONDS if durable else 0)
+        accepts_messages = stream.config.get("subjects") and not stream.config.get("sealed")
+        if accepts_messages:
+            await close_stream(client, closed({**stream.config, "republish": None}, _FROZEN))
+        durable_names = [consumer.name for consumer in stream.consumers if consumer.is_durable]
+        for name in durable_names:
+            await client.pause_consumer(stream.name, name, pause_end)
+        await asyncio.sleep(_IN_FLIGHT_SECONDS if durable_names else 0)
 
     await for_each(freeze, streams)
 
 
 async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None:
-    """Back up a held stream. If only its placeholder exists, the earlier backup stays.
+    """Back up a frozen stream to ``path``, and test that the server can restore its settings, consumers and messages.
 
-    Raises ``RequestFailed`` if the server would not load the backup.
+    Do nothing if a client has deleted the stream. If only its placeholder exists, the earlier backup stays. Raises
+    ``RequestFailed`` if the server would not load the backup.
     """
     info = await client.stream_unless_deleted(stream.name)
     if info is not None and not is_closed(info.config, _PLACEHOLDER):
@@ -184,27 +218,36 @@ async def carry_out(client: JetStream, stream: StreamRecord, path: Path) -> None
 
 
 async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str:
-    """Unfreeze a stream, or restore it if its server restarted. Return a sentence on any loss, else ""."""
+    """Put a frozen memory stream back into service. Return a sentence on any loss, else an empty string.
+
+    If the stream has survived, unfreeze it. If a restart has lost it, restore it from the backup at ``path``, or create
+    it empty if there is no backup. A stream that a client has created and filled in the meantime is left as it is.
+    """
     info = await client.find_stream(stream.name)
-    last = last_sequence(path)
-    if info is not None and last is not None and restoring(info.config) == path.name:
-        info = None
-    elif info is not None and (is_closed(info.config, _PLACEHOLDER) or (last and not info.state.last_seq)):
-        await client.delete_stream(stream.name, info)
-        info = None
-    if info is None and last is None:
+    backup_end = last_sequence(path)  # None without a backup
+    if info is not None:
+        is_half_restored = backup_end is not None and restoring(info.config) == path.name
+        lacks_backed_up_messages = backup_end and not info.state.last_seq
+        if is_half_restored:
+            info = None  # an interrupted restore is repeated
+        elif is_closed(info.config, _PLACEHOLDER) or lacks_backed_up_messages:
+            await client.delete_stream(stream.name, info)
+            info = None
+
+    if info is None and backup_end is None:
         await create_again(client, stream)
         return f"stream {stream.name} is empty: its server stopped before it had a backup" if stream.last else ""
     if info is None:
         await restore(client, {**stream.config, "num_replicas": 1}, path)
-    elif is_closed(info.config, _HELD):
+    elif is_closed(info.config, _FROZEN):
+        # an interrupted test of the backup can have left its trial stream
         await client.delete_stream(trial_name(stream.name))
         await client.update_stream(stream.config)
-    elif info.state.last_seq < (last or 0):
+    elif info.state.last_seq < (backup_end or 0):
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
     for consumer in stream.consumers:
         if consumer.is_durable:
-            await _resume(client, stream.name, consumer)
+            await _resume_consumer(client, stream.name, consumer)
     return ""
 
 
@@ -227,12 +270,15 @@ async def create_consumers(client: JetStream, stream: StreamRecord) -> None:
             await client.create_consumer(stream.name, {**consumer.config, "num_replicas": replicas})
 
 
-async def _resume(client: JetStream, stream: str, consumer: ConsumerRecord) -> None:
-    """End the pause of ``hold``. A cluster confirms a restore before it has assigned the consumers."""
-    wanted = consumer.config.get("pause_until")
+async def _resume_consumer(client: JetStream, stream: str, consumer: ConsumerRecord) -> None:
+    """End the pause for the backup, by giving a consumer its original ``pause_until``.
+
+    Retry for a while, because a cluster confirms a restore before it has assigned the consumers.
+    """
+    original_pause = consumer.config.get("pause_until")
     async for _ in poll(_ASSIGNMENT_SECONDS, _POLL_SECONDS):
-        await client.pause_consumer(stream, consumer.name, wanted)
+        await client.pause_consumer(stream, consumer.name, original_pause)
         with suppress(RequestFailed):
             info = await client.find_consumer(stream, consumer.name)
-            if info is not None and info.config.get("pause_until") == wanted:
+            if info is not None and info.config.get("pause_until") == original_pause:
                 return

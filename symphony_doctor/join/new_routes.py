@@ -25,28 +25,36 @@ class _Varz(Struct):
 
 
 async def load_routes(context: JoinContext) -> list[str]:
-    """Restart the members that run with other routes, one at a time. Return those that the gate does not let stop."""
+    """Restart the members that still run with their former routes, one at a time, and wait until each has recovered.
+
+    Return the names of the members that were not restarted, because the gate refused their stop.
+    """
     async with context.system() as system:
-        outdated = [node for node in context.nodes if node.is_member and await _has_other_routes(system, node)]
+        stale_members = [node for node in context.nodes if node.is_member and await _has_other_routes(system, node)]
     restarter = context.restarter()
-    refused = []
-    # the doctor's own connections go to the primary
-    for node in reversed(outdated):
+    refused_names = []
+    # the primary restarts last, because the doctor's own connections go to it
+    for node in reversed(stale_members):
         await context.session.diagnose()
+        # if the join is interrupted during the restart, its continuation starts this node
         context.record.restarting = node.name
         context.save()
         try:
-            before = await restarter.control(service_shell(node), Operation.RESTART)
+            before_restart = await restarter.control(service_shell(node), Operation.RESTART)
         except GateRefused as error:
             context.tell(str(error))
-            refused.append(node.name)
+            refused_names.append(node.name)
         else:
-            await restarter.recover(node.name, before, former=server_id(before[1], node.name))
+            _, cluster_before = before_restart
+            await restarter.recover(node.name, before_restart, former=server_id(cluster_before, node.name))
     context.record.restarting = ""
-    return refused
+    return refused_names
 
 
 async def _has_other_routes(system: JetStream, node: PlannedNode) -> bool:
+    """Tell whether a server runs with other routes than its planned nats.config has; false if that is unknown."""
     varz = await system.server(node.name, "VARZ", _Varz)
-    block = node.after.config.cluster if node.after.config else None
-    return varz is not None and block is not None and {*varz.cluster.urls} != {route.address for route in block.routes}
+    cluster_block = node.after.config.cluster if node.after.config else None
+    if varz is None or cluster_block is None:
+        return False
+    return set(varz.cluster.urls) != {route.address for route in cluster_block.routes}

@@ -1,4 +1,4 @@
-"""The plan of a join: the current state, the files that change, the effect on the data, and the obstacles.
+"""The plan of a join: the current state, the files that change, the effect on the data, and the refusals.
 
 Planning changes nothing. Any uncertainty raises an error that names the missing information.
 """
@@ -54,6 +54,7 @@ class JoinPlan(Struct, frozen=True):
 
     nodes: tuple[PlannedNode, ...]
     grows: bool = False
+    """the primary is in a cluster with a quorum, which the join extends"""
     state: ServerState | None = None
     streams: tuple[StreamRecord, ...] = ()
     held: Mapping[str, int] = field(default_factory=dict)
@@ -73,8 +74,8 @@ class JoinPlan(Struct, frozen=True):
     @property
     def accounts(self) -> set[str]:
         """Return the accounts in which the join works."""
-        known = self.replacement.accounts if self.replacement else ()
-        return {*known, *(stream.account for stream in with_own_data(self.streams))}
+        accounts_on_disk = self.replacement.accounts if self.replacement else ()
+        return {*accounts_on_disk, *(stream.account for stream in with_own_data(self.streams))}
 
     @property
     def is_complete(self) -> bool:
@@ -88,16 +89,23 @@ class JoinPlan(Struct, frozen=True):
         )
 
     def difference(self, now: JoinPlan) -> str:
-        """Return how a later plan differs in what the user has confirmed, or an empty string."""
+        """Return the first way in which the later plan ``now`` differs from what the user has confirmed in this one.
+
+        That is the primary's quorum, a node's configuration or membership, or a new loss. Return an empty string if the
+        confirmation still holds.
+        """
         if (self.grows, self.inherits) != (now.grows, now.inherits):
-            return f"{self.nodes[0].name} has {'a' if now.grows else 'no'} quorum now"
+            article = "a" if now.grows else "no"
+            return f"{self.nodes[0].name} has {article} quorum now"
         for old, new in zip(self.nodes, now.nodes, strict=True):
             if (old.before.nats, old.before.symphony) != (new.before.nats, new.before.symphony):
                 return f"the configuration of {old.name} was edited"
             if old.is_member != new.is_member:
-                return f"{old.name} has {'joined' if new.is_member else 'left'} the cluster"
-        shown = self.loss_texts
-        return next((text for key, text in now.loss_texts.items() if key not in shown), "")
+                verb = "joined" if new.is_member else "left"
+                return f"{old.name} has {verb} the cluster"
+        confirmed_losses = self.loss_texts
+        new_losses = (text for key, text in now.loss_texts.items() if key not in confirmed_losses)
+        return next(new_losses, "")
 
     @property
     def loss_texts(self) -> dict[tuple[str, str], str]:
@@ -112,10 +120,14 @@ async def plan_join(
     replaced: Sequence[str] = (),
     mark: str = "",
 ) -> JoinPlan:
-    """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` for an obstacle.
+    """Examine all nodes and plan the join. Raises ``UsageError`` or ``InputError`` to refuse it.
 
-    Only a replacement is planned in full without the system account. Afterwards the session has the state of the
-    primary's cluster.
+    The first of the ``shells`` is the primary, whose data the cluster gets. ``replaced`` names lost servers, and
+    ``mark`` is the ID of the join. There are three kinds of join: a cluster with a quorum gets more nodes, the last
+    node of a cluster is copied to the nodes that replace the others, or a single instance becomes a cluster.
+
+    Without the system account, only a replacement is planned in full; any other plan has just the new files.
+    Afterwards the session has the state of the primary's cluster.
     """
     files = await read_nodes(shells, addresses)
     torn = await torn_among(files[1:], replaced)
@@ -129,50 +141,80 @@ async def plan_join(
         leader = state if state.leader else None
     else:
         return JoinPlan(plan_nodes(files, members=await _stored_members(files)))
+
     members = frozenset((leader.name, *leader.peers)) if leader is not None else frozenset[str]()
     nodes = plan_nodes(files, members=members, former=frozenset(replaced))
-    size = 0
-    inherits = False
-    session.read_from(
-        replace(request_for(access, [node for node in nodes if node.is_member]), reads_meta_log=bool(replaced))
-    )
-    cluster = await session.observe()
+    cluster = await _observe_members(session, nodes, access, reads_meta_log=bool(replaced))
     streams = with_refills(streams, refilled(cluster))
+
+    store_bytes = 0
+    new_nodes_get_store = False
     if leader is not None:
+        # a cluster with a quorum gets more nodes
         require_lost(cluster, files, members, replaced)
-        _must_have_all_members(files, leader, replaced)
-        _must_be_healthy(cluster)
+        _require_all_members(files, leader, replaced)
+        _require_all_assigned(cluster)
     else:
         await require_tested(nodes, access, state.version)
-        inherits = state.is_clustered and (needs_key or bool(Prediction(cluster).assignments))
-        if inherits:
+        # the last node of a cluster has the assignments of the meta group, which the new nodes need too
+        new_nodes_get_store = state.is_clustered and (needs_key or bool(Prediction(cluster).assignments))
+        if new_nodes_get_store:
             require_quorum_nodes(nodes[0].name, cluster, len(nodes) - 1, replaced, torn)
+            # the new nodes take the names of the lost ones, so a new route password keeps the lost machines out
             nodes = fenced(plan_nodes(files, inherited=replaced), mark)
         elif replaced:
             raise UsageError(f"--replace: {nodes[0].name} is not in a cluster")
         else:
             await _must_be_adoptable(nodes[0], state, streams)
-        size = await require_room(nodes if inherits else nodes[:1], streams, state.version)
+        # the primary always gets a backup of its store
+        nodes_with_copy = nodes if new_nodes_get_store else nodes[:1]
+        store_bytes = await require_room(nodes_with_copy, streams, state.version)
+
     tls_files = {node.name: await certificate_copies(node, nodes) for node in nodes}
     await require_usable_directories(nodes)
-    known = {stream.key for stream in streams} | {*(stream_keys(cluster) if replaced else ())}
-    held = {node.name: await _held(node, files[0], known, replaced, torn) for node in nodes if not node.is_member}
-    held = {name: count for name, count in held.items() if count}
+    # the files of the running nodes also show the streams that only replaced nodes had
+    keys_on_disk = stream_keys(cluster) if replaced else ()
+    cluster_streams = {stream.key for stream in streams}.union(keys_on_disk)
+    unused_stream_counts = await _unused_stream_counts(nodes, files[0], cluster_streams, replaced, torn)
+
     replacement = None
     losses = list[NamedLoss]()
     if replaced:
-        await _must_resolve_routes(nodes)
-        replacement, losses = plan_replacement(cluster, nodes, replaced, inherits=inherits, needs_key=needs_key)
+        await _require_resolvable_routes(nodes)
+        replacement, losses = plan_replacement(
+            cluster, nodes, replaced, inherits=new_nodes_get_store, needs_key=needs_key
+        )
     if needs_key:
-        _must_have_operator_seed(session)
-    losses += [] if state.leader else restart_losses(streams, state, nodes[0].network.cluster_name)
-    room = await _future_room(cluster, nodes, streams, state, size)
-    limited = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
-    warning = await orphan_warning([node for node in nodes if node.is_member])
+        _require_operator_seed(session)
+    if not state.leader:
+        # only a cluster with a quorum keeps serving; any other primary restarts
+        losses += restart_losses(streams, state, nodes[0].network.cluster_name)
+    room = await _future_room(cluster, nodes, streams, state, store_bytes)
+    streams_without_room = without_room(room, with_own_data(streams), replicas_wanted(len(nodes)))
+
     return JoinPlan(
-        nodes, bool(state.leader), state, streams, held, size, inherits, tuple(losses), limited, replacement, warning,
-        tls_files,
-    )  # fmt: skip
+        nodes=nodes,
+        grows=bool(state.leader),
+        state=state,
+        streams=streams,
+        held=unused_stream_counts,
+        size=store_bytes,
+        inherits=new_nodes_get_store,
+        losses=tuple(losses),
+        limited=streams_without_room,
+        replacement=replacement,
+        warning=await orphan_warning([node for node in nodes if node.is_member]),
+        tls_files=tls_files,
+    )
+
+
+async def _observe_members(
+    session: ChangeSession, nodes: Sequence[PlannedNode], access: Request, *, reads_meta_log: bool
+) -> Cluster:
+    """Point the session at those ``nodes`` that are in the primary's cluster, and read their state."""
+    request = request_for(access, [node for node in nodes if node.is_member])
+    session.read_from(replace(request, reads_meta_log=reads_meta_log))
+    return await session.observe()
 
 
 async def _stored_members(files: Sequence[NodeFiles]) -> frozenset[str]:
@@ -191,25 +233,26 @@ async def _primary_from_files(files: Sequence[NodeFiles], session: ChangeSession
 
 
 async def _endpoint(files: NodeFiles, access: Request) -> tuple[Endpoint, Greeting]:
-    found = await find_endpoint(files.client, access)
-    if isinstance(found, Missing):
-        raise InputError(f"{files.shell.name} does not respond: {found.why}. Start it first")
-    return found
+    endpoint = await find_endpoint(files.client, access)
+    if isinstance(endpoint, Missing):
+        raise InputError(f"{files.shell.name} does not respond: {endpoint.why}. Start it first")
+    return endpoint
 
 
-def _must_have_operator_seed(session: ChangeSession) -> None:
+def _require_operator_seed(session: ChangeSession) -> None:
     try:
         seed_holder(session.access, session.cluster)
     except RepairRefused as error:
         raise UsageError(f"cannot read and compare all streams: {error}") from None
 
 
-async def _must_resolve_routes(nodes: Sequence[PlannedNode]) -> None:
+async def _require_resolvable_routes(nodes: Sequence[PlannedNode]) -> None:
     """Raise ``InputError`` if a new node does not know a host in its routes."""
     for node in nodes:
         resolved = {} if node.is_member else await resolve(node.shell, node.after.hosts_in_routes)
         for host, addresses in resolved.items():
-            if not addresses and ":" not in host:
+            is_ipv6_address = ":" in host
+            if not addresses and not is_ipv6_address:
                 raise InputError(f"{node.shell.name} cannot resolve {host}. Add that name to its DNS or its /etc/hosts")
 
 
@@ -220,40 +263,60 @@ async def _future_room(
     primary: ServerState,
     copy_bytes: int,
 ) -> Room:
-    """Return the room of the cluster once all nodes run, before any stream gets replicas."""
-    now = Room.of_cluster(cluster)
-    grows = bool(primary.leader)
-    names = {node.name for node in nodes if node.is_member}
-    uses = [
-        StreamUse.from_api(
-            stream.account,
-            stream.config,
-            size=stream.size,
-            nodes=sorted(names.intersection(stream.copies)) if grows else (nodes[0].name,),
-            consumers=len(stream.consumers),
+    """Return the storage limits and use that the cluster will have once all nodes run, before streams get replicas.
+
+    The members of a cluster with a quorum keep running, so their present figures apply. Those of all other nodes follow
+    from their planned nats.config, their memory, and their disk after the primary's backup of ``copy_bytes``.
+    """
+    current_room = Room.of_cluster(cluster)
+    has_quorum = bool(primary.leader)
+    primary_node = nodes[0]
+    member_names = {node.name for node in nodes if node.is_member}
+    uses = []
+    for stream in streams:
+        replica_nodes = sorted(member_names.intersection(stream.copies)) if has_quorum else [primary_node.name]
+        use = StreamUse.from_api(
+            stream.account, stream.config, size=stream.size, nodes=replica_nodes, consumers=len(stream.consumers)
         )
-        for stream in streams
-    ]
-    rooms = [room for room in now.nodes if grows and room.name in names]
+        uses.append(use)
+
+    node_rooms = [room for room in current_room.nodes if has_quorum and room.name in member_names]
     for node in nodes:
-        if node.after.config is not None and not (grows and node.is_member):
-            free = await free_beside_copy(node, nodes[0], copy_bytes)
-            total = await node.shell.run("awk '/^MemTotal:/ {print $2}' /proc/meminfo || :", what="read its memory")
-            memory = int(total) * 1024 if total.strip().isdigit() else None
-            # the version of a new node is unknown until it runs
-            holds, version = (uses, primary.version) if node.is_member else ([], "")
-            rooms.append(
-                NodeRoom.configured(
-                    node.name, node.after.config, free_disk=free, system_memory=memory, version=version, holds=holds
-                )
-            )
-    return Room.of(rooms, now.accounts.values(), uses)
+        keeps_running = has_quorum and node.is_member
+        if node.after.config is None or keeps_running:
+            continue
+        free_bytes = await free_beside_copy(node, primary_node, copy_bytes)
+        memory_bytes = await _system_memory(node.shell)
+        node_uses = uses if node.is_member else []
+        # the version of a new node is unknown until it runs
+        version = primary.version if node.is_member else ""
+        node_room = NodeRoom.configured(
+            node.name,
+            node.after.config,
+            free_disk=free_bytes,
+            system_memory=memory_bytes,
+            version=version,
+            holds=node_uses,
+        )
+        node_rooms.append(node_room)
+    return Room.of(node_rooms, current_room.accounts.values(), uses)
+
+
+async def _system_memory(shell: NodeShell) -> int | None:
+    """Return the memory of a node's machine in bytes; ``None`` if it is unknown."""
+    kibibytes = await shell.run("awk '/^MemTotal:/ {print $2}' /proc/meminfo || :", what="read its memory")
+    return int(kibibytes) * 1024 if kibibytes.strip().isdigit() else None
 
 
 async def _primary(
     files: NodeFiles, access: Request, login: Credentials, replaced: Sequence[str], torn: Collection[str]
 ) -> tuple[ServerState, ServerState | None, tuple[StreamRecord, ...]]:
-    """Query the primary's state, the meta leader's state and the streams. Raises ``InputError`` without a response."""
+    """Query and return the primary's state, the meta leader's state or ``None``, and the streams of the cluster.
+
+    A leader without a quorum counts as no leader. Two kinds of peers do not count for that quorum: ``replaced`` ones
+    that do not respond, and ``torn`` ones, which have no Raft state. Raises ``InputError`` if the primary does not
+    respond.
+    """
     endpoint, greeting = await _endpoint(files, access)
     name = greeting.server_name
     try:
@@ -266,33 +329,37 @@ async def _primary(
                 # a leader reports a killed peer as current for some seconds
                 dead = [peer for peer in leader.peers if peer in replaced and await read_state(system, peer) is None]
                 leader = replace(leader, peers=tuple(peer for peer in leader.peers if peer not in dead))
-            if leader is not None and len({leader.name, *leader.peers}.difference(torn)) <= leader.size // 2:
+                voters = {leader.name, *leader.peers}.difference(torn)
                 # a leader notices only after a while that it has lost the quorum
-                state = replace(state, leader="")
-                leader = None
-            holders = (leader.name, *leader.peers) if leader is not None else (name,)
-            return state, leader, await read_all_streams(system, holders)
+                if len(voters) <= leader.size // 2:
+                    state = replace(state, leader="")
+                    leader = None
+            servers = (leader.name, *leader.peers) if leader is not None else (name,)
+            return state, leader, await read_all_streams(system, servers)
     except RepairRefused as error:
         raise InputError(f"{name}: {error}") from None
 
 
-def _must_have_all_members(files: Sequence[NodeFiles], leader: ServerState, replaced: Sequence[str]) -> None:
+def _require_all_members(files: Sequence[NodeFiles], leader: ServerState, replaced: Sequence[str]) -> None:
     """Raise ``UsageError`` unless each server of the primary's cluster is specified and running, or is replaced."""
-    current = {leader.name, *leader.peers}
-    missing = current - {node.server_name for node in files}
-    if missing:
+    running_members = {leader.name, *leader.peers}
+    unlisted = running_members - {node.server_name for node in files}
+    if unlisted:
         raise UsageError(
-            f"{files[0].server_name} is in a cluster with {', '.join(sorted(missing))}. Add the directories of all its "
-            "nodes: their routes change too. --ssh finds those that SSH reaches"
+            f"{files[0].server_name} is in a cluster with {', '.join(sorted(unlisted))}. Add the directories of all "
+            "its nodes: their routes change too. --ssh finds those that SSH reaches"
         )
-    if (down := leader.size - len({*current, *replaced})) > 0:
+    down_count = leader.size - len({*running_members, *replaced})
+    if down_count > 0:
+        more = "more " if replaced else ""
+        verb = "is" if down_count == 1 else "are"
         raise UsageError(
-            f"{down} {'more ' if replaced else ''}of the {leader.size} nodes of the cluster "
-            f"{'is' if down == 1 else 'are'} down. Start each, or add --replace NAME if its machine is lost"
+            f"{down_count} {more}of the {leader.size} nodes of the cluster "
+            f"{verb} down. Start each, or add --replace NAME if its machine is lost"
         )
 
 
-def _must_be_healthy(cluster: Cluster) -> None:
+def _require_all_assigned(cluster: Cluster) -> None:
     """Raise ``InputError`` if a restart would lose streams."""
     for name, streams in Prediction(cluster).unassigned.items():
         raise InputError(
@@ -302,46 +369,57 @@ def _must_be_healthy(cluster: Cluster) -> None:
 
 
 async def _must_be_adoptable(primary: PlannedNode, state: ServerState, streams: Sequence[StreamRecord]) -> None:
-    """Raise ``InputError`` unless a new cluster can take over every stream of the primary."""
-    numbered = [
+    """Raise ``InputError`` unless a new cluster can take over every stream of the primary.
+
+    The primary restarts, so its version must not purge streams that have a ``first_seq``. And its server must serve
+    exactly the streams on its disk, because the cluster deletes those that it does not know.
+    """
+    names_with_first_seq = [
         stream.name
         for stream in streams
         if stream.is_file and stream.config.get("first_seq", 0) > 1 and stream.messages
     ]
-    if numbered and state.version in PURGES_AT_FIRST_SEQ:
+    if names_with_first_seq and state.version in PURGES_AT_FIRST_SEQ:
         raise InputError(
-            f"NATS {state.version} loses the messages of stream {numbered[0]} at any restart, due to "
+            f"NATS {state.version} loses the messages of stream {names_with_first_seq[0]} at any restart, due to "
             "first_seq. Back the stream up, and upgrade first"
         )
     await require_all_served(primary, streams)
 
 
-async def _held(
-    node: PlannedNode,
+async def _unused_stream_counts(
+    nodes: Sequence[PlannedNode],
     primary: NodeFiles,
-    known: Collection[tuple[str, str]],
+    cluster_streams: Collection[tuple[str, str]],
     replaced: Sequence[str],
     torn: Collection[str],
-) -> int:
-    """Count the streams on the disk of a joining node. Raises ``InputError`` for data of the primary's identity.
+) -> dict[str, int]:
+    """Return the number of streams on the disk of each new node that has any. The join moves these streams aside.
 
-    ``known`` are the streams of the cluster. A node with the name of a ``replaced`` one must not have any of its data,
-    unless it is ``torn`` and the primary has all that data too.
+    ``cluster_streams`` has the account and the name of each stream of the cluster. Raises ``InputError`` if a new node
+    has data in those accounts that the cluster may lack. A ``torn`` node, which has streams but no Raft state, is
+    compared with the primary. Any other node with the name of a ``replaced`` one must have no such data at all.
     """
-    held = await stored_streams(node.before)
-    accounts = {account for account, _ in known}
-    own = [key for key in held if key[0] in accounts]
-    if node.name in torn:
-        await require_nothing_newer(node.before, primary)
-    elif node.name in replaced and own:
-        raise InputError(
-            f"{node.name}: {node.before.store} has {len(own)} streams of this cluster, so its disk is not lost. Start "
-            "this node, or move the directory away if it is not needed"
-        )
-    unique = [key for key in own if key not in known]
-    if unique:
-        raise InputError(
-            f"{node.name}: {node.before.store} has {len(unique)} streams that the primary does not have, such as "
-            f"{unique[0][1]}. Move the directory away if they are not needed, or choose the other node as the primary"
-        )
-    return len(held)
+    cluster_accounts = {account for account, _ in cluster_streams}
+    new_nodes = [node for node in nodes if not node.is_member]
+    counts = {}
+    for node in new_nodes:
+        on_disk = await stored_streams(node.before)
+        in_cluster_accounts = [(account, name) for account, name in on_disk if account in cluster_accounts]
+        if node.name in torn:
+            await require_nothing_newer(node.before, primary)
+        elif node.name in replaced and in_cluster_accounts:
+            raise InputError(
+                f"{node.name}: {node.before.store} has {len(in_cluster_accounts)} streams of this cluster, so its disk "
+                "is not lost. Start this node, or move the directory away if it is not needed"
+            )
+        only_here = [name for account, name in in_cluster_accounts if (account, name) not in cluster_streams]
+        if only_here:
+            raise InputError(
+                f"{node.name}: {node.before.store} has {len(only_here)} streams that the primary does not have, such "
+                f"as {only_here[0]}. Move the directory away if they are not needed, or choose the other node as the "
+                "primary"
+            )
+        if on_disk:
+            counts[node.name] = len(on_disk)
+    return counts

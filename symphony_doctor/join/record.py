@@ -89,6 +89,7 @@ class JoinRecord(Struct):
     """One join. ``places`` are the directories of the nodes, the primary first."""
 
     mark: str
+    """the ID of the join"""
     places: tuple[str, ...]
     phase: Phase
     grows: bool = False
@@ -101,6 +102,7 @@ class JoinRecord(Struct):
     inherits: bool = False
     """the other nodes get the names of the members that are down, and a copy of the primary's storage"""
     kept: list[Kept] = field(default_factory=list)
+    """the backups of the replaced files and directories, in the order of the changes"""
     keys: dict[str, list[str]] = field(default_factory=dict)
     """temporary signing keys by account; only from releases that did not book them in the journal"""
     saved: str = ""
@@ -158,32 +160,22 @@ class RecordFile:
         shutil.rmtree(self.backups(record), ignore_errors=True)
 
     def _read(self) -> bytes | None:
-        found = read_file(self.path, _MAX_BYTES)
-        if isinstance(found, Missing) and not found.is_absence:
-            raise InputError(f"cannot read the join record: {found.why}")
-        return None if isinstance(found, Missing) else found.value
+        content = read_file(self.path, _MAX_BYTES)
+        if isinstance(content, Missing) and not content.is_absence:
+            raise InputError(f"cannot read the join record: {content.why}")
+        return None if isinstance(content, Missing) else content.value
 
     def has_changed(self) -> bool:
         """Tell whether the file was written since ``load``."""
         return self._read() != self._loaded
 
     def load(self) -> JoinRecord | None:
-        """Read the record; ``None`` if it does not exist."""
+        """Read the record; ``None`` if it does not exist. Raises ``InputError`` if it is invalid or too new."""
         self._loaded = self._read()
         if self._loaded is None:
             return None
         try:
-            stored = msgspec.json.decode(self._loaded, type=dict)
-            # some records of version 1 have a single name or an empty string in this field
-            if isinstance(name := stored.get("replaced"), str):
-                stored["replaced"] = [name] if name else []
-            # earlier records have names without accounts in this field
-            names = stored.get("confirmed")
-            if isinstance(names, list) and all(isinstance(entry, str) for entry in names):
-                record = msgspec.convert({**stored, "confirmed": ()}, JoinRecord)
-                record.confirmed = _unambiguous(names, record.streams)
-            else:
-                record = msgspec.convert(stored, JoinRecord)
+            record = _decode_record(self._loaded)
         except NOT_JSON:
             raise InputError(f"{self.path} is not a join record") from None
         if record.version > VERSION:
@@ -201,7 +193,23 @@ class RecordFile:
             raise JournalError(f"cannot write the join record {self.path}: {why}. The join stopped") from None
 
 
-def _unambiguous(names: Collection[str], streams: Collection[StreamRecord]) -> tuple[tuple[str, str], ...]:
+def _decode_record(content: bytes) -> JoinRecord:
+    """Decode the JSON of a record, and convert the two fields that earlier releases wrote in another form."""
+    fields = msgspec.json.decode(content, type=dict)
+    # some records of version 1 have a single name or an empty string in this field
+    replaced = fields.get("replaced")
+    if isinstance(replaced, str):
+        fields["replaced"] = [replaced] if replaced else []
+    # earlier records have stream names without accounts in this field
+    confirmed = fields.get("confirmed")
+    if isinstance(confirmed, list) and all(isinstance(entry, str) for entry in confirmed):
+        record = msgspec.convert({**fields, "confirmed": ()}, JoinRecord)
+        record.confirmed = _unambiguous_keys(confirmed, record.streams)
+        return record
+    return msgspec.convert(fields, JoinRecord)
+
+
+def _unambiguous_keys(names: Collection[str], streams: Collection[StreamRecord]) -> tuple[tuple[str, str], ...]:
     """Return account and name for each of ``names`` that only one account uses. Ambiguous names are dropped."""
     counts = Counter(stream.name for stream in streams)
     return tuple(stream.key for stream in streams if stream.name in names and counts[stream.name] == 1)

@@ -38,94 +38,120 @@ class Replacement(Struct, frozen=True):
 
 
 def state_from_files(cluster: Cluster, greeting: Greeting) -> ServerState:
-    """Return the primary's view of the meta group from its disk. With a quorum, the primary counts as the leader."""
+    """Return the primary's state in the meta group, from its disk. With a quorum, the primary counts as the leader.
+
+    Raises ``UsageError`` if the primary is not in a cluster, or if its peers cannot be read.
+    """
     name = greeting.server_name
     peers = stored_peers(cluster)
+    if not peers and not greeting.cluster:
+        raise UsageError(f"--replace: {name} is not in a cluster")
     if not peers:
-        raise UsageError(f"--replace: {name} is not in a cluster" if not greeting.cluster else _unreadable(name))
-    up = {node.peer_name for node in voters(cluster)}
-    leader = name if 2 * len(up) > len(peers) else ""
-    others = tuple(sorted(up - {name}))
+        raise UsageError(
+            f"cannot read the peers of the meta group in the store of {name}. {doctor_command('run')} shows why"
+        )
+    running = {node.peer_name for node in voters(cluster)}
+    has_quorum = 2 * len(running) > len(peers)
+    leader = name if has_quorum else ""
+    others = tuple(sorted(running - {name}))
     return ServerState(name, greeting.server_id, greeting.version, leader, others, len(peers), is_clustered=True)
-
-
-def _unreadable(name: str) -> str:
-    return f"cannot read the peers of the meta group in the store of {name}. {doctor_command('run')} shows why"
 
 
 def require_lost(
     cluster: Cluster, files: Sequence[NodeFiles], current: Collection[str], replaced: Sequence[str]
 ) -> None:
-    """Raise ``UsageError`` unless the ``replaced`` servers are all the peers that are not ``current``.
+    """Raise ``UsageError`` unless each ``replaced`` server is a peer of the meta group that is down.
 
-    A name that is current belongs to a new node that was started by hand, unless a further node is to take its place.
+    ``current`` names the running members, and ``files`` begins with the primary. There are two exceptions. A replaced
+    name may be running if it belongs to a new node that was started by hand. And a lost server may have been removed
+    from the meta group by hand already.
     """
-    new_nodes = [node for node in files if node.server_name not in current]
-    down = [name for name in replaced if name not in current]
-    given = {node.server_name for node in files[1:]}
+    nodes_to_add = [node for node in files if node.server_name not in current]
+    down_names = [name for name in replaced if name not in current]
+    specified_names = {node.server_name for node in files[1:]}
+    # a further node would take the place of a running server
+    has_surplus_node = len(nodes_to_add) > len(down_names)
     for name in replaced:
-        if name in current and (name not in given or len(new_nodes) > len(down)):
+        is_new_node_started_by_hand = name in specified_names and not has_surplus_node
+        if name in current and not is_new_node_started_by_hand:
             raise UsageError(f"{name} is up. Stop it first, because --replace is for a node that is down")
-    missing = stored_peers(cluster) - {*map(peer_id, current)}
-    for name in down:
-        # the peer can have been removed by hand, which leaves an even number
-        if peer_id(name) not in missing and (missing or len(current) % 2):
-            names = sorted(name_of(cluster, peer) or f"the peer with the ID {peer}" for peer in missing)
-            state = f"it is not a peer. Down: {join_names(names)}" if missing else "no node of the cluster is down"
-            raise UsageError(f"cannot replace {name}: {state}")
+
+    down_peers = stored_peers(cluster) - {peer_id(name) for name in current}
+    # a removal by hand leaves an even number of peers, which all run
+    may_be_removed_already = not down_peers and len(current) % 2 == 0
+    for name in down_names:
+        if peer_id(name) not in down_peers and not may_be_removed_already:
+            names = sorted(name_of(cluster, peer) or f"the peer with the ID {peer}" for peer in down_peers)
+            reason = f"it is not a peer. Down: {join_names(names)}" if down_peers else "no node of the cluster is down"
+            raise UsageError(f"cannot replace {name}: {reason}")
 
 
 def plan_replacement(
     cluster: Cluster, nodes: Sequence[PlannedNode], replaced: Sequence[str], *, inherits: bool, needs_key: bool
 ) -> tuple[Replacement, list[NamedLoss]]:
-    """Return the replacement of some servers by the planned nodes, and its losses."""
-    members = {node.name for node in nodes if node.is_member}
-    gone = [name for name in replaced if name not in members]
-    found = lost_with(cluster, Operation.REMOVE, gone) if gone else ()
+    """Plan the replacement of lost servers by the planned nodes. Return it with the losses that the user must confirm.
+
+    ``inherits`` means that the cluster has no quorum, so the new nodes get a copy of the primary's store. ``needs_key``
+    means that the doctor has no access to the system account, and must add a signing key at the start of a node.
+    """
+    member_names = {node.name for node in nodes if node.is_member}
+    lost_servers = [name for name in replaced if name not in member_names]
+    # the data that only the lost servers had
+    predicted_losses = lost_with(cluster, Operation.REMOVE, lost_servers) if lost_servers else ()
     lost_streams = tuple(
         LostStream(loss.account, loss.stream)
-        for loss in found
+        for loss in predicted_losses
         if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM and not loss.may_survive
     )
-    losses = [_named(loss, gone) for loss in found]
+    losses = [_as_named_loss(loss, lost_servers) for loss in predicted_losses]
     if inherits:
-        last = nodes[0].name
-        losses += (
-            NamedLoss(name, f"Writes that {name} acknowledged are lost if {last} never got them") for name in gone
+        primary = nodes[0].name
+        losses.extend(
+            NamedLoss(name, f"Writes that {name} acknowledged are lost if {primary} never got them")
+            for name in lost_servers
         )
-        losses += _in_memory(cluster, {loss.key for loss in losses}) if needs_key else ()
+        if needs_key:
+            # the primary must stop, and without the system account its memory streams are known only from its disk
+            losses += _memory_stream_losses(cluster, {loss.key for loss in losses})
+
     accounts = {stream.account for stream in lost_streams}
     for node in cluster.nodes:
         accounts.update(key.account for key in held_streams(node))
     planned_names = {node.name for node in nodes}
     replacement = Replacement(
-        tuple(replaced),
-        tuple(name for name in gone if name not in planned_names),
-        lost_streams,
-        tuple(sorted(accounts)),
-        _former_hosts(nodes),
-        key_node(nodes, inherits=inherits).name if needs_key else "",
+        names=tuple(replaced),
+        removed=tuple(name for name in lost_servers if name not in planned_names),
+        lost_streams=lost_streams,
+        accounts=tuple(sorted(accounts)),
+        former_hosts=_former_hosts(nodes),
+        key_node=key_node(nodes, inherits=inherits).name if needs_key else "",
     )
     return replacement, losses
 
 
 def key_node(nodes: Sequence[PlannedNode], *, inherits: bool) -> PlannedNode:
-    """Return the node whose start costs least: one without a quorum, a new one, or the last that was specified."""
-    return nodes[0] if inherits else next((node for node in nodes if not node.is_member), nodes[-1])
+    """Return the node that loads the new signing key of the system account: the one whose start costs least.
+
+    That is the primary if it has no quorum (``inherits``), else the first new node, else the last specified node.
+    """
+    if inherits:
+        return nodes[0]
+    new_nodes = (node for node in nodes if not node.is_member)
+    return next(new_nodes, nodes[-1])
 
 
-def _named(loss: OnlyCopy | PossibleLoss, gone: Sequence[str]) -> NamedLoss:
+def _as_named_loss(loss: OnlyCopy | PossibleLoss, lost_servers: Sequence[str]) -> NamedLoss:
     if isinstance(loss, PossibleLoss):
         return NamedLoss(loss.node, f"It is unknown whether {loss.node} had the only copy of a stream or a consumer")
-    return NamedLoss(loss.stream, f"Replacing {', '.join(gone)} loses {loss.words}", loss.account)
+    return NamedLoss(loss.stream, f"Replacing {', '.join(lost_servers)} loses {loss.words}", loss.account)
 
 
-def _in_memory(cluster: Cluster, named: Collection[tuple[str, str]]) -> list[NamedLoss]:
-    """Return the losses of a stop of the last node, by the log of the meta group."""
+def _memory_stream_losses(cluster: Cluster, listed_keys: Collection[tuple[str, str]]) -> list[NamedLoss]:
+    """Return a loss for each memory stream in the log of the meta group, except views and the ``listed_keys``."""
     losses = []
     for key, stream in (Prediction(cluster).assignments or {}).items():
         is_refilled = stream.is_mirror and is_system_view(key.name, stream.storage)
-        if stream.storage != "file" and not is_refilled and (key.account, key.name) not in named:
+        if stream.storage != "file" and not is_refilled and (key.account, key.name) not in listed_keys:
             losses.append(NamedLoss(key.name, f"Stream {key.name} is in memory, and loses its messages", key.account))
     return losses
 
@@ -144,25 +170,31 @@ def _former_hosts(nodes: Sequence[PlannedNode]) -> tuple[str, ...]:
 def require_quorum_nodes(
     primary: str, cluster: Cluster, count: int, replaced: Sequence[str], torn: Collection[str]
 ) -> None:
-    """Raise ``UsageError`` unless the primary is the last of its cluster, and ``count`` nodes replace the others.
+    """Raise ``UsageError`` unless the primary is the last node of its cluster, and each other peer is replaced.
 
-    The ``torn`` servers may be up, because they have no Raft state.
+    ``replaced`` must name exactly the other peers, and ``count`` new nodes must be as many. A peer that is up can have
+    newer data, so it prevents the join. Only the ``torn`` servers may be up, because they have no Raft state.
     """
-    lost = {peer: name_of(cluster, peer) for peer in stored_peers(cluster) - {peer_id(primary)}}
-    running = {node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in lost}
-    if up := sorted(running.difference(torn)):
+    other_peers = stored_peers(cluster) - {peer_id(primary)}
+    name_by_peer = {peer: name_of(cluster, peer) for peer in other_peers}
+    running = {node.peer_name for node in voters(cluster) if peer_id(node.peer_name) in other_peers}
+    if intact := sorted(running.difference(torn)):
         raise UsageError(
-            f"{primary} has no quorum, but {join_names(up)} is up as well, and can have newer data. join restores a "
-            f"quorum only from the last node of a cluster. {doctor_command('run --ssh')} shows the repair"
+            f"{primary} has no quorum, but {join_names(intact)} is up as well, and can have newer data. join restores "
+            f"a quorum only from the last node of a cluster. {doctor_command('run --ssh')} shows the repair"
         )
-    if {*map(peer_id, replaced)} == lost.keys():
-        if count != len(lost):
-            raise UsageError(f"{primary} has no quorum. Specify {len(lost)} new nodes, one for each lost node")
+    replaces_all_others = {peer_id(name) for name in replaced} == other_peers
+    if replaces_all_others:
+        if count != len(other_peers):
+            raise UsageError(f"{primary} has no quorum. Specify {len(other_peers)} new nodes, one for each lost node")
         return
-    names = sorted(name or f"a node with the peer ID {peer}" for peer, name in lost.items())
-    options = " ".join(f"--replace {name or 'NAME'}" for name in sorted(lost.values()) if name not in replaced)
-    if not options:
+
+    names = sorted(name or f"a node with the peer ID {peer}" for peer, name in name_by_peer.items())
+    unreplaced = [name or "NAME" for name in sorted(name_by_peer.values()) if name not in replaced]
+    if not unreplaced:
+        # --replace has all peers, and a further name
         raise UsageError(f"--replace: the only peers of {primary} are {join_names(names)}")
+    options = " ".join(f"--replace {name}" for name in unreplaced)
     raise UsageError(
         f"{primary} is in a cluster without a quorum, because {join_names(names)} are down. If their disks are lost, "
         f"specify {len(names)} new nodes and add {options}"

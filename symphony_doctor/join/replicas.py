@@ -28,36 +28,54 @@ _RECONNECT_SECONDS: Final = 90.0
 
 
 def without_room(room: Room, streams: Iterable[StreamRecord], replicas: int) -> dict[tuple[str, str], str]:
-    """Return the streams without room for ``replicas``, each with the reason. System buckets get room first."""
-    ordered = sorted(streams, key=lambda stream: stream.name not in SYSTEM_BUCKETS)
-    reasons = {
-        stream.key: "The stream is newer than the check for room"
-        for stream in ordered
-        if stream.key not in room.streams
-    }
-    uses = (room.streams[stream.key] for stream in ordered if stream.key not in reasons)
-    changes = (Change(use, max(replicas, use.replicas)) for use in uses)
-    for verdict in preflight(room, (change for change in changes if len(change.stream.nodes) < change.replicas)):
+    """Return the reason for each stream that has no room for ``replicas``, by account and name.
+
+    The streams compete for the room, and the system buckets get it first.
+    """
+    system_buckets_first = sorted(streams, key=lambda stream: stream.name not in SYSTEM_BUCKETS)
+    reasons = {}
+    changes = []
+    for stream in system_buckets_first:
+        if stream.key not in room.streams:
+            reasons[stream.key] = "The stream is newer than the check for room"
+            continue
+        use = room.streams[stream.key]
+        wanted_replicas = max(replicas, use.replicas)
+        if len(use.nodes) < wanted_replicas:
+            changes.append(Change(use, wanted_replicas))
+    for verdict in preflight(room, changes):
         if not verdict.fits:
             reasons[verdict.change.stream.account, verdict.change.stream.name] = verdict.reason
     return reasons
 
 
 def recorded(record: JoinRecord, streams: Iterable[StreamRecord]) -> tuple[StreamCopy, ...]:
-    """Return the ledger's copies of those streams that must survive a restart or the replacement of a node."""
-    copies = []
+    """Return the streams that must survive the join, in the form in which the ledger compares them.
+
+    A memory stream must survive only if it was backed up, or if its cluster keeps running. A stream whose loss the user
+    has confirmed is omitted.
+    """
+    cluster_keeps_running = record.grows
+    expected = []
     for stream in streams:
-        is_carried = stream.key in record.carried
-        if stream.key not in record.confirmed and (stream.is_file or is_carried or record.grows):
-            copy = stream.as_copy()
-            # a restored stream has a new creation time
-            consumers = tuple(replace(consumer, created="") for consumer in copy.consumers)
-            copies.append(replace(copy, created="", consumers=consumers) if is_carried else copy)
-    return tuple(copies)
+        is_backed_up = stream.key in record.carried
+        survives = stream.is_file or is_backed_up or cluster_keeps_running
+        if stream.key in record.confirmed or not survives:
+            continue
+        ledger_stream = stream.as_copy()
+        if is_backed_up:
+            # a restored stream and its consumers have new creation times
+            consumers = tuple(replace(consumer, created="") for consumer in ledger_stream.consumers)
+            ledger_stream = replace(ledger_stream, created="", consumers=consumers)
+        expected.append(ledger_stream)
+    return tuple(expected)
 
 
 async def compare_with_earlier(ledger: Ledger, record: Record, replicas: Mapping[str, int]) -> list[Difference]:
-    """Compare streams with a record from before their server restarted."""
+    """Compare streams with a record from before their server restarted.
+
+    If all differences are stalled streams, wait longer and compare again: they may still reconnect to their origins.
+    """
     differences = await ledger.compare(record, replicas)
     if differences and all(difference.kind is Kind.STALLED for difference in differences):
         return await replace(ledger, seconds=_RECONNECT_SECONDS).compare(record, replicas)
@@ -85,78 +103,98 @@ class Replication:
 
     def __init__(self, context: JoinContext) -> None:
         self._context = context
-        self._turns = asyncio.Semaphore(AT_ONCE)
+        self._scaling_slots = asyncio.Semaphore(AT_ONCE)
         self._failed = False
         self.limited: dict[str, list[str]] = {}
         self.compared: set[tuple[str, str]] = set()
 
     async def run(self, system: JetStream) -> list[str]:
-        """Scale all streams, and return a sentence for each remaining difference."""
+        """Scale all streams, and return a sentence for each remaining difference.
+
+        After a failure, restart the first new node whose replicas are late, and scale once more.
+        """
         context = self._context
-        found = await self._scale_all(system)
-        if self._failed:
-            # a 2.10 server sometimes joins no stream's Raft group after its start
-            late: set[str] = set()
-            for stream in await context.streams(system):
-                late.update(stream.late)
-            for node in context.others:
-                if (
-                    node.name in late
-                    and not node.is_member
-                    and await context.restart(system, node, "its replicas are late")
-                ):
-                    await context.members(system)
-                    return await self._scale_all(system)
-        return found
+        differences = await self._scale_all(system)
+        if not self._failed:
+            return differences
+        # a 2.10 server sometimes joins no stream's Raft group after its start
+        late_nodes: set[str] = set()
+        for stream in await context.streams(system):
+            late_nodes.update(stream.late)
+        for node in context.others:
+            is_late_new_node = node.name in late_nodes and not node.is_member
+            if is_late_new_node and await context.restart(system, node, "its replicas are late"):
+                await context.members(system)
+                return await self._scale_all(system)
+        return differences
 
     async def _scale_all(self, system: JetStream) -> list[str]:
+        """Give each stream its replicas where there is room, and return a sentence for each stream that lost something.
+
+        Each stream is compared twice: with its state just before the scaling, and with that before the join. The
+        streams that keep too few replicas are collected in ``limited``.
+        """
         context = self._context
-        wanted = replicas_wanted(len(self._context.nodes))
+        wanted_replicas = replicas_wanted(len(self._context.nodes))
         self.limited.clear()
-        context.tell(f"Scaling each stream to {wanted} replicas")
-        # clients create streams meanwhile, too
+        context.tell(f"Scaling each stream to {wanted_replicas} replicas")
+        # the record is not enough, because clients create streams during the join
         served = await context.streams(system)
-        before = {stream.key: stream for stream in context.record.streams}
+        before_join = {stream.key: stream for stream in context.record.streams}
         streams = with_own_data(served)
-        refused = without_room(await context.room(), streams, wanted)
+        room_refusals = without_room(await context.room(), streams, wanted_replicas)
         progress = Progress(len(streams), tell=context.tell)
         sentences: list[str] = []
 
-        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+        async def scale_and_compare(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+            """Scale some streams of one account, and add a sentence on each difference to ``sentences``."""
             account = batch[0].account
             ledger = ledger_of(client, system, len(context.nodes), context.tell)
-            record = await take_record(ledger.account, account, await present(client, batch), servers=ledger.servers)
-            replicas = {stream.name: stream.config["num_replicas"] for stream in record.streams}
+            existing_names = await present(client, batch)
+            before_scaling = await take_record(ledger.account, account, existing_names, servers=ledger.servers)
+            replica_counts = {stream.name: stream.config["num_replicas"] for stream in before_scaling.streams}
 
             async def scale_stream(name: str) -> None:
-                if reason := refused.get((account, name)) or await self._scale(ledger, name, replicas, wanted):
-                    self.limited.setdefault(reason, []).append(name)
+                shortfall = room_refusals.get((account, name))
+                if not shortfall:
+                    shortfall = await self._scale(ledger, name, replica_counts, wanted_replicas)
+                if shortfall:
+                    self.limited.setdefault(shortfall, []).append(name)
                 progress.end((account, name))
 
-            await for_each(scale_stream, replicas)
+            await for_each(scale_stream, replica_counts)
             # the ledger would wait for the replicas that have no room
             comparable = [
                 stream
-                for stream in record.streams
-                if (account, stream.name) not in refused or len(stream.members) >= replicas[stream.name]
+                for stream in before_scaling.streams
+                if (account, stream.name) not in room_refusals or len(stream.members) >= replica_counts[stream.name]
             ]
-            differences = await ledger.verify(replace(record, streams=tuple(comparable)), replicas)
-            names = {stream.name for stream in comparable} - {difference.stream for difference in differences}
-            earlier = recorded(context.record, (before[account, name] for name in names if (account, name) in before))
-            differences += await compare_with_earlier(ledger, Record(account, earlier, record.full), replicas)
+            differences = await ledger.verify(replace(before_scaling, streams=tuple(comparable)), replica_counts)
+
+            # the streams that the scaling has left intact must also match their state before the join
+            intact_names = {stream.name for stream in comparable} - {difference.stream for difference in differences}
+            earlier_streams = [before_join[account, name] for name in intact_names if (account, name) in before_join]
+            earlier_record = Record(account, recorded(context.record, earlier_streams), before_scaling.full)
+            differences += await compare_with_earlier(ledger, earlier_record, replica_counts)
             self.compared.update((account, stream.name) for stream in comparable)
             sentences.extend(dict.fromkeys(f"account {account}: {difference.text}" for difference in differences))
 
-        def skipped(batch: Collection[StreamRecord]) -> None:
+        def note_missing_credentials(batch: Collection[StreamRecord]) -> None:
             for stream in batch:
                 self.limited.setdefault(f"No credentials for account {stream.account}", []).append(stream.name)
 
-        await context.in_accounts(system, streams, work, len(context.nodes), skipped=skipped)
-        return [*sentences, *vanished(context.record, {stream.key for stream in served})]
+        await context.in_accounts(
+            system, streams, scale_and_compare, len(context.nodes), skipped=note_missing_credentials
+        )
+        missing_streams = vanished(context.record, {stream.key for stream in served})
+        return [*sentences, *missing_streams]
 
     async def _scale(self, ledger: Ledger, stream: str, replicas: dict[str, int], wanted: int) -> str:
-        """Scale a stream, and store its resulting count in ``replicas``. Return the reason for a shortfall, or ""."""
-        async with self._turns:
+        """Scale a stream up to ``wanted`` replicas, and store its resulting count in ``replicas``, by its name.
+
+        Return the reason if the scaling was refused or has failed, else an empty string.
+        """
+        async with self._scaling_slots:
             try:
                 await scaling.scale(ledger.account, stream, max(wanted, replicas[stream]))
             except RepairRefused as error:

@@ -52,45 +52,61 @@ def digests(metafiles: Mapping[str, bytes]) -> dict[str, str]:
 def as_stopped(
     reported: Iterable[StreamRecord], earlier: Mapping[str, str], metafiles: Mapping[str, bytes]
 ) -> tuple[StreamRecord, ...]:
-    """Return the streams that a server had when it stopped. Raises ``ChangedMeanwhile``.
+    """Return the streams that a server had when it stopped: its last report, corrected by the files on its disk.
 
-    ``metafiles`` are the files now, and ``earlier`` their digests from before the server ``reported`` its streams.
+    Clients can create, change and delete streams between the report and the stop. ``metafiles`` has each meta.inf of
+    the stopped server, by its directory, and ``earlier`` has their digests from before the report. Raises
+    ``ChangedMeanwhile`` if a changed file is encrypted.
     """
-    changed = {path for path, digest in digests(metafiles).items() if earlier.get(path) != digest}
-    known = {_directory(record): record for record in reported}
-    consumers: dict[str, list[str]] = {}
-    for path in metafiles:
-        account, _, name, *rest = path.split("/")
-        consumers.setdefault(f"{account}/streams/{name}", []).extend(rest[1:])
-    streams = [record for path, record in known.items() if not record.is_file and path not in changed]
-    for path, names in consumers.items():
+    changed_paths = {path for path, digest in digests(metafiles).items() if earlier.get(path) != digest}
+    reported_by_path = {_directory(stream): stream for stream in reported}
+    # a memory stream has no files, unless a file stream has taken its name since the report
+    streams = [stream for path, stream in reported_by_path.items() if not stream.is_file and path not in changed_paths]
+    for path, consumer_names in _consumers_by_stream(metafiles).items():
         account, _, name = path.split("/")
-        stream = known.get(path)
-        if path in changed:
+        stream = reported_by_path.get(path)
+        if path in changed_paths:
             created, config = _decode_metafile(path, metafiles[path])
             if stream is None or stream.created != created:
+                # a client created the stream after the report
                 stream = StreamRecord(account, name, config, 0, 0, 0, created=created)
             stream = replace(stream, config=config)
         # the server did not load the other streams, because their accounts are gone
         if stream is not None and stream.is_file and path in metafiles:
-            streams.append(replace(stream, consumers=tuple(_consumers(stream, names, changed, metafiles))))
+            consumers = tuple(_consumers_at_stop(stream, consumer_names, changed_paths, metafiles))
+            streams.append(replace(stream, consumers=consumers))
     return tuple(streams)
 
 
-def _consumers(
-    stream: StreamRecord, stored: Collection[str], changed: Collection[str], metafiles: Mapping[str, bytes]
+def _consumers_by_stream(directories: Iterable[str]) -> dict[str, list[str]]:
+    """Return the consumer names by stream directory, from paths of the form ``ACCOUNT/streams/NAME[/obs/CONSUMER]``."""
+    consumers: dict[str, list[str]] = {}
+    for path in directories:
+        account, _, name, *below_stream = path.split("/")
+        consumers.setdefault(f"{account}/streams/{name}", []).extend(below_stream[1:])
+    return consumers
+
+
+def _consumers_at_stop(
+    stream: StreamRecord, names_on_disk: Collection[str], changed_paths: Collection[str], metafiles: Mapping[str, bytes]
 ) -> Iterator[ConsumerRecord]:
-    known = {record.name: record for record in stream.consumers}
-    for name in dict.fromkeys((*known, *stored)):
+    """Yield the consumers that a stream had when its server stopped: the reported ones, corrected by the disk.
+
+    A consumer whose meta.inf changed after the report gets the configuration in that file. A reported consumer that is
+    neither on the disk nor in memory was deleted, and is omitted.
+    """
+    reported = {consumer.name: consumer for consumer in stream.consumers}
+    for name in dict.fromkeys((*reported, *names_on_disk)):
         path = f"{_directory(stream)}/obs/{name}"
-        consumer = known.get(name)
-        if path in changed:
+        consumer = reported.get(name)
+        if path in changed_paths:
             created, config = _decode_metafile(path, metafiles[path])
-            position = (
-                (consumer.acknowledged, consumer.delivered) if consumer and consumer.created == created else (0, 0)
-            )
-            yield ConsumerRecord(name, config, *position, created=created)
-        elif consumer is not None and (name in stored or consumer.config.get("mem_storage")):
+            if consumer and consumer.created == created:
+                # it was only updated, so it keeps its position
+                yield ConsumerRecord(name, config, consumer.acknowledged, consumer.delivered, created=created)
+            else:
+                yield ConsumerRecord(name, config, 0, 0, created=created)
+        elif consumer is not None and (name in names_on_disk or consumer.config.get("mem_storage")):
             yield consumer
 
 
@@ -107,25 +123,24 @@ def _decode_metafile(path: str, content: bytes) -> tuple[str, dict[str, Any]]:
 
 
 def assets(streams: Iterable[StreamRecord], carried: Collection[tuple[str, str]]) -> Iterator[StreamAssets]:
-    """Yield the streams that the meta group assigns. A memory stream starts empty, or as a placeholder if backed up."""
+    """Yield each stream with its consumers, as the first state of the meta group assigns them.
+
+    ``carried`` has the account and the name of the memory streams that are backed up. Each starts as a placeholder
+    without consumers, which reserves its name until the restore. Any other memory stream starts empty.
+    """
     now = datetime.now(UTC).isoformat()
     for stream in streams:
         if stream.key in carried:
             yield StreamAssets(stream.account, Asset(stream.name, now, placeholder(stream)))
             continue
-        # the clients of ephemeral consumers in memory create them again
-        consumers = [
-            consumer
-            for consumer in stream.consumers
-            if consumer.is_durable or (stream.is_file and not consumer.config.get("mem_storage"))
-        ]
-        yield StreamAssets(
-            stream.account,
-            Asset(stream.name, stream.created or now, _stored_config(stream.config)),
-            tuple(
-                Asset(consumer.name, consumer.created or now, _stored_config(consumer.config)) for consumer in consumers
-            ),
-        )
+        consumer_assets = []
+        for consumer in stream.consumers:
+            is_on_disk = stream.is_file and not consumer.config.get("mem_storage")
+            # the clients of ephemeral consumers in memory create them again
+            if consumer.is_durable or is_on_disk:
+                consumer_assets.append(Asset(consumer.name, consumer.created or now, _stored_config(consumer.config)))
+        stream_asset = Asset(stream.name, stream.created or now, _stored_config(stream.config))
+        yield StreamAssets(stream.account, stream_asset, tuple(consumer_assets))
 
 
 def _stored_config(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -37,7 +37,7 @@ from symphony_doctor.legacy import joins as earlier_joins
 from symphony_doctor.operations import copy_marker, files
 from symphony_doctor.operations.copy_marker import Marker
 
-_STOP_ATTEMPTS: Final = 3
+_MAX_STOP_ATTEMPTS: Final = 3
 """Attempts to stop an encrypted instance before a client changes a stream or a consumer."""
 
 _STREAMS_PER_SAMPLE: Final = 16
@@ -55,7 +55,11 @@ class Join:
         """the members that still run with their former routes"""
 
     async def complete(self) -> None:
-        """Add the replicas after ``start``. Losses and differences are added to the record."""
+        """Complete a join whose nodes all run: add the replicas, and remove the temporary signing keys.
+
+        The members of an extended cluster then restart to load their new routes. Any differences in the data are
+        added to the record, and the backups of memory streams are removed only if nothing was lost.
+        """
         context = self.context
         async with context.system() as system:
             await context.members(system)
@@ -75,8 +79,8 @@ class Join:
         phase = self.record.phase
         config = self.context.primary.before.config
         # without its cluster block, the primary may have run standalone since then
-        is_outdated = phase is Phase.PREPARED and (config is None or config.cluster is None)
-        return is_outdated or phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}
+        must_prepare_again = phase is Phase.PREPARED and (config is None or config.cluster is None)
+        return must_prepare_again or phase in {Phase.RECORDED, Phase.SAVED, Phase.CONFIGURED, Phase.ALONE}
 
     async def set_up(self) -> None:
         """Give the nodes the files that they still lack."""
@@ -84,7 +88,7 @@ class Join:
         if record.phase is Phase.PREPARED and self.is_before_start:
             record.phase = Phase.SAVED
         elif record.phase is Phase.PREPARED:
-            await self._write(0, self.context.primary)
+            await self._write_node_files(0, self.context.primary)
         if self.is_before_start:
             await self._set_up_nodes()
 
@@ -97,59 +101,70 @@ class Join:
         if record.replaced:
             await self._get_system_account()
         if record.phase is Phase.ADOPTED:
-            await self._open()
+            await self._resume_service()
 
     async def _set_up_nodes(self) -> None:
         """Give the nodes their files, in the way of this kind of join."""
         if self.record.grows:
-            await self._grow()
+            await self._extend_cluster()
         elif self.record.inherits:
-            await self._inherit()
+            await self._restore_quorum()
         else:
             await self._prepare()
 
     # --- a new cluster -----------------------------------------------------------------------------------------------
 
     async def _prepare(self) -> None:
-        """Stop all nodes, copy the storage of the primary, and write the files of the cluster."""
+        """Stop all nodes, back up the storage of the primary, and write the files of a new cluster.
+
+        Each node gets the same first state of the meta group, which assigns all streams to the primary. Without that
+        state, the cluster would delete them.
+        """
         context = self.context
         primary = self.context.primary
         await context.stop(context.others)
-        await earlier_joins.restore_primary(context)
+        await earlier_joins.restore_primary(context)  # only for a join that an earlier release began
         await self._stop_primary()
         await self._save_storage()
         context.tell(f"Registering {len(self.record.streams)} streams in the cluster")
         streams = assets(self.record.streams, set(self.record.carried))
-        state = first_meta_state(
+        meta_state = first_meta_state(
             primary.network.cluster_name, [node.name for node in context.nodes], primary.name, streams
         )
         config = primary.before.config
         system_account = config.system_account.value if config and config.system_account else ""
+        # the primary comes last: once it has its cluster block, the nodes may start at any time
         for node_index, node in reversed(list(enumerate(context.nodes))):
-            folder = f"{node.after.store}/jetstream/{system_account}/_js_"
-            kept = f"{context.kept_storage(node.after)}-raft"
+            raft_folder = f"{node.after.store}/jetstream/{system_account}/_js_"
+            backup_path = f"{context.kept_storage(node.after)}-raft"
             if node is primary:
-                await context.note(node_index, folder, kept)
+                await context.note(node_index, raft_folder, backup_path)  # for an undo
             else:
                 await self._take_over_accounts(node_index, node)
-                await self._keep_streams(node)
-            await write_state(node.shell, folder, state, kept)
+                await self._move_new_streams_aside(node)
+            await write_state(node.shell, raft_folder, meta_state, backup_path)
             if node is primary:
                 context.complete(Phase.PREPARED)
-            await self._write(node_index, node)
+            await self._write_node_files(node_index, node)
 
-    async def _keep_streams(self, node: PlannedNode) -> None:
+    async def _move_new_streams_aside(self, node: PlannedNode) -> None:
         """Move aside the streams that clients created on a node since an earlier attempt. The new state lacks them."""
         if await read_metafiles(node.shell, node.after.store, is_running=False):
-            kept = f"{await _unused_name(node, self.context.kept_storage(node.after))}/jetstream"
-            await self._put_aside(node, f"{node.after.store}/jetstream", kept)
+            backup_path = f"{await _unused_name(node, self.context.kept_storage(node.after))}/jetstream"
+            await self._move_aside(node, f"{node.after.store}/jetstream", backup_path)
 
     async def _stop_primary(self) -> None:
-        """Stop the primary, and record the streams and consumers that it had at that moment."""
+        """Stop the primary, and record the streams and consumers that it had at that moment.
+
+        They follow from the server's last report, and from the meta.inf files that have changed since then. An
+        encrypted file cannot be read, so in that case the primary is started for a new report. Raises ``JoinFailed``
+        if that happens at each attempt, or if the disk has a stream that the server did not load.
+        """
         context = self.context
         record = self.record
         primary = self.context.primary
-        for attempts_left in reversed(range(_STOP_ATTEMPTS)):
+        for attempts_left in reversed(range(_MAX_STOP_ATTEMPTS)):
+            # without digests, the record has no usable report, and only a running server can give one
             if not await context.is_up() and record.digests is None:
                 await context.start((primary,))
             if record.digests is None or await context.is_up():
@@ -170,7 +185,11 @@ class Join:
                 return
 
     async def _record_streams(self) -> None:
-        """Record the streams of the primary, and back up those in memory."""
+        """Record the streams that the running primary reports, and back up those in memory.
+
+        The record also gets the digests of the meta.inf files from just before the report. After the stop, they show
+        which streams and consumers have changed since.
+        """
         context = self.context
         record = self.record
         primary = self.context.primary
@@ -178,7 +197,7 @@ class Join:
             await context.verify_versions(system, (context.server_name,))
             # after an interruption, memory streams are frozen or exist only in their backups
             await context.bring_back(system, 1)
-            before = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
+            digests_before_report = digests(await read_metafiles(primary.shell, primary.before.store, is_running=True))
             reported = {stream.key: stream for stream in await context.streams(system, (context.server_name,))}
             # memory streams that an interruption has lost stay in the record, to be recreated
             lost_from_memory = [
@@ -187,11 +206,12 @@ class Join:
                 if not stream.is_file and stream.key not in reported and record.saved
             ]
             record.streams = tuple(
-                _held_only_by(primary.name, stream) for stream in (*reported.values(), *lost_from_memory)
+                _with_only_replica_on(primary.name, stream) for stream in (*reported.values(), *lost_from_memory)
             )
+            # the report is usable only once the memory streams are backed up
             record.digests = None
             await context.carry_out(system, primary.network.cluster_name, 1)
-            record.digests = before
+            record.digests = digests_before_report
             context.save()
 
     async def _save_storage(self) -> None:
@@ -222,31 +242,37 @@ class Join:
         context.complete(Phase.ADOPTED)
 
     async def _verify_state(self, system: JetStream) -> None:
-        """Raise ``JoinFailed`` unless a stream shows that the servers use the first state."""
+        """Raise ``JoinFailed`` unless the servers use the first state of the meta group that the join has written.
+
+        One file stream from before the join is proof, if the cluster knows it with its original creation time. The
+        first sample of streams with any credentials decides. Without file streams, there is nothing to verify.
+        """
         context = self.context
-        stored = [stream for stream in self.record.streams if stream.is_file]
-        known: list[bool] = []
+        file_streams = [stream for stream in self.record.streams if stream.is_file]
+        # for each stream that was looked up, whether the cluster knows it
+        lookups: list[bool] = []
 
         async def look_up(client: JetStream, streams: Iterable[StreamRecord]) -> None:
             for stream in streams:
                 info = await client.find_stream(stream.name)
-                known.append(info is not None and stream.created in {"", info.created})
+                lookups.append(info is not None and stream.created in {"", info.created})
 
-        for start in range(0, len(stored), _STREAMS_PER_SAMPLE):
-            await context.in_accounts(
-                system, stored[start : start + _STREAMS_PER_SAMPLE], look_up, len(context.nodes), skipped=lambda _: None
-            )
-            if any(known):
+        for start in range(0, len(file_streams), _STREAMS_PER_SAMPLE):
+            sample = file_streams[start : start + _STREAMS_PER_SAMPLE]
+            # accounts without credentials are skipped
+            await context.in_accounts(system, sample, look_up, len(context.nodes), skipped=lambda _: None)
+            if any(lookups):
                 return
-            if known:
-                raise JoinFailed(f"NATS {(await context.state(system)).version} ignored the first state of the cluster")
-        if stored:
+            if lookups:
+                state = await context.state(system)
+                raise JoinFailed(f"NATS {state.version} ignored the first state of the cluster")
+        if file_streams:
             raise JoinFailed(
                 "cannot verify that the cluster knows the streams: no credentials for any of their accounts. "
                 "Use --temporary-keys or --repair-creds FILE"
             )
 
-    async def _open(self) -> None:
+    async def _resume_service(self) -> None:
         """Ensure that all nodes run, and restore the memory streams."""
         context = self.context
         async with context.all_running() as system:
@@ -256,11 +282,16 @@ class Join:
 
     # --- new nodes of a cluster --------------------------------------------------------------------------------------
 
-    async def _grow(self) -> None:
-        """Start the new nodes of a running cluster, one after the other."""
+    async def _extend_cluster(self) -> None:
+        """Configure the new nodes of a running cluster and start them, one after the other.
+
+        In a replacement, the user must first confirm the loss of each stream whose empty replica a new node could
+        elect. Afterwards, the lost peers whose names no new node has taken are removed from the meta group.
+        """
         context = self.context
-        new = [node for node in context.others if not node.is_member]
+        new_nodes = [node for node in context.others if not node.is_member]
         await self._configure()
+        # from here on a new node can start, so a replacement cannot be undone
         self.record.is_unstarted = False
         context.save()
         await self._get_system_account()
@@ -271,11 +302,13 @@ class Join:
             context.ask_about(losses)
         async with context.system() as system:
             if self.record.replaced:
-                context.require_confirmed(outvoted_streams(await context.streams(system, self.record.members)))
+                losses = outvoted_streams(await context.streams(system, self.record.members))
+                context.require_confirmed(losses)
+            # interest streams need protection while their replicas move to empty servers
             async with context.holding_interest():
-                for node in new:
+                for node in new_nodes:
                     await context.start((node,))
-                    await context.members(system, {node.name})
+                    await context.members(system, {node.name})  # waits until the meta group has the node
                 for name in self.record.replaced:
                     if all(node.name != name for node in context.nodes):
                         await context.remove(system, name)
@@ -286,17 +319,18 @@ class Join:
         context = self.context
         record = self.record
         await context.get_system_account(key_node(context.nodes, inherits=record.inherits))
-        is_early = record.phase is (Phase.CONFIGURED if record.grows else Phase.RECORDED)
-        if record.replaced and not record.streams and is_early:
+        phase_before_changes = Phase.CONFIGURED if record.grows else Phase.RECORDED
+        if record.replaced and not record.streams and record.phase is phase_before_changes:
             await context.start((context.primary,) if record.inherits else ())
             async with context.system() as system:
                 record.streams = await context.streams(system, record.members)
             context.save()
 
-    async def _inherit(self) -> None:
-        """Copy the storage of the primary, which knows all streams, to the nodes that replace lost ones.
+    async def _restore_quorum(self) -> None:
+        """Give the nodes that replace lost ones the accounts and the storage of the primary, which knows all streams.
 
-        They get their configuration last: a node that can start without the data could outvote the primary.
+        The primary is stopped and backed up first. A continued join skips the phases that are complete. The new
+        nodes get their configuration last, because a node that can start without the data could outvote the primary.
         """
         context = self.context
         await context.stop(context.others)
@@ -310,13 +344,16 @@ class Join:
             context.complete(Phase.CONFIGURED)
         await self._copy_storage()
         for node_index, node in enumerate(context.nodes):
-            await self._write(node_index, node)
+            await self._write_node_files(node_index, node)
         context.complete(Phase.ADOPTED)
 
     async def _copy_storage(self) -> None:
+        """Copy the primary's store to each new node that lacks it, and remove the marker that blocks its start."""
         # omit streams with one replica: a server would delete its copy, possibly just when it is assigned one
-        single = [stream for stream in self.record.streams if stream.is_file and stream.config.get("num_replicas") == 1]
-        omitted = [f"{stream.account}/streams/{stream.name}" for stream in single]
+        unreplicated = [
+            stream for stream in self.record.streams if stream.is_file and stream.config.get("num_replicas") == 1
+        ]
+        omitted = [f"{stream.account}/streams/{stream.name}" for stream in unreplicated]
         source = f"{self.context.primary.before.store}/jetstream"
         for node in self.context.others:
             path = f"{node.after.store}/jetstream"
@@ -338,31 +375,36 @@ class Join:
         for node_index, node in enumerate(self.context.nodes):
             if not node.is_member:
                 await self._take_over_accounts(node_index, node)
-            await self._write(node_index, node)
+            await self._write_node_files(node_index, node)
 
-    async def _write(self, node_index: int, node: PlannedNode) -> None:
+    async def _write_node_files(self, node_index: int, node: PlannedNode) -> None:
+        """Write the TLS files and the changed configuration files of a node. Record the backup of each for an undo."""
         for file in await certificate_copies(node, self.context.nodes):
-            kept = self.context.kept(file.path)
-            await self.context.note(node_index, file.path, kept)
-            await files.install(node.shell, file, kept)
+            backup_path = self.context.kept(file.path)
+            await self.context.note(node_index, file.path, backup_path)
+            await files.install(node.shell, file, backup_path)
             self.context.tell(f"{node.name}: wrote {file.path}")
         for path, content in node.changes():
-            kept = self.context.kept(path)
-            await self.context.note(node_index, path, kept)
-            await files.write(node.shell, path, content, kept)
+            backup_path = self.context.kept(path)
+            await self.context.note(node_index, path, backup_path)
+            await files.write(node.shell, path, content, backup_path)
             self.context.tell(f"{node.name}: wrote {path}")
 
     async def _take_over_accounts(self, node_index: int, node: PlannedNode) -> None:
-        """Move accounts and storage of another identity aside, and give the node the accounts of the primary."""
+        """Give a new node the account JWTs of the primary, and an empty store.
+
+        The node's own accounts and store belong to another identity. They are moved aside, at their old and their
+        new paths, and their backups are recorded for an undo.
+        """
         backup_by_path = {path: self.context.kept(path) for path in (node.before.accounts, node.after.accounts)}
         # a store can be a separate disk
         backup_by_path |= {
             f"{layout.store}/jetstream": f"{self.context.kept_storage(layout)}/jetstream"
             for layout in (node.before, node.after)
         }
-        for path, kept in backup_by_path.items():
-            await self.context.note(node_index, path, kept)
-            await self._put_aside(node, path, kept)
+        for path, backup_path in backup_by_path.items():
+            await self.context.note(node_index, path, backup_path)
+            await self._move_aside(node, path, backup_path)
         await self._renew_marker(node_index, node)
         primary = self.context.primary
         if await primary.shell.exists(primary.before.accounts):
@@ -370,24 +412,29 @@ class Join:
             await files.write_directory(node.shell, target, await _read_jwts(primary), self.context.kept(target))
 
     async def _renew_marker(self, node_index: int, node: PlannedNode) -> None:
-        """Mark a node if it waits for the primary's store. Keep the marker of its former store for an undo."""
+        """Set or remove the marker file that prevents the start of a node while the copy of its store is incomplete.
+
+        A node needs the marker only if it gets a copy of the primary's store. A marker of its former store is backed
+        up for an undo.
+        """
         marker = _marker_of(node)
         path = marker.path
-        if not self.record.inherits and not await node.shell.exists(path):
+        gets_primary_store = self.record.inherits
+        if not gets_primary_store and not await node.shell.exists(path):
             return
-        kept = self.context.kept(path)
-        await self.context.note(node_index, path, kept)
+        recorded_backup = self.context.kept(path)
+        await self.context.note(node_index, path, recorded_backup)
         # a repeated step finds its own marker, which an undo must not restore
-        is_own = Kept(node_index, path, kept, is_new=True) in self.record.kept
-        backup = "" if is_own else kept
+        is_from_this_join = Kept(node_index, path, recorded_backup, is_new=True) in self.record.kept
+        backup_path = "" if is_from_this_join else recorded_backup
         await files.make_directories(node.shell, node.after.store)
-        if self.record.inherits:
-            await copy_marker.write(node.shell, marker, backup)
+        if gets_primary_store:
+            await copy_marker.write(node.shell, marker, backup_path)
         else:
-            await copy_marker.remove(node.shell, marker, backup)
+            await copy_marker.remove(node.shell, marker, backup_path)
 
-    async def _put_aside(self, node: PlannedNode, path: str, kept: str) -> None:
-        if result := await files.put_aside(node.shell, path, kept):
+    async def _move_aside(self, node: PlannedNode, path: str, backup_path: str) -> None:
+        if result := await files.put_aside(node.shell, path, backup_path):
             self.context.tell(f"{node.name}: {result}")
 
 
@@ -406,14 +453,14 @@ async def _read_jwts(node: PlannedNode) -> dict[str, bytes]:
 
 
 async def _unused_name(node: PlannedNode, storage: str) -> str:
-    """Return a name for a kept storage directory that no earlier attempt has used."""
+    """Return a path for the backup of a storage directory that no earlier attempt has used."""
     while await node.shell.exists(f"{storage}/jetstream"):
         storage += "-again"
     return storage
 
 
-def _held_only_by(server: str, stream: StreamRecord) -> StreamRecord:
-    """Return a stream's record with ``server`` as the only holder and leader of the stream and its consumers."""
+def _with_only_replica_on(server: str, stream: StreamRecord) -> StreamRecord:
+    """Return a stream's record in which ``server`` has the only replica of the stream and of each consumer."""
     consumers = tuple(
         replace(consumer, leader=server, copies={server: consumer.acknowledged}) for consumer in stream.consumers
     )

@@ -1,4 +1,4 @@
-"""The objections of the gate that apply to a join.
+"""The refusals of the gate that apply to a join.
 
 A join interrupts the service on purpose, and carries data in memory over or has its loss confirmed by name. So it asks
 the gate two things only: whether nodes can come back, and whether a cluster that is to stay keeps its quorum.
@@ -19,29 +19,40 @@ _NO_RETURN: Final = frozenset({Ground.CONFIGURATION, Ground.CERTIFICATE})
 
 
 def consent_of_join(*, returns: bool, keeps_quorum: bool) -> Consent:
-    """Return the consent to a stop after which the nodes must be able to start, or the others must have a quorum."""
-    guarded = {*(_NO_RETURN if returns else ()), *((Ground.QUORUM,) if keeps_quorum else ())}
-    return Consent(planned=frozenset(Ground) - guarded)
+    """Return the risks that a join accepts when it stops nodes: all, with two optional exceptions.
+
+    With ``returns``, the nodes must be able to start again. With ``keeps_quorum``, the others must still have a quorum.
+    """
+    unaccepted: set[Ground] = set()
+    if returns:
+        unaccepted |= _NO_RETURN
+    if keeps_quorum:
+        unaccepted.add(Ground.QUORUM)
+    return Consent(planned=frozenset(Ground) - unaccepted)
 
 
 def cannot_return(cluster: Cluster, names: Iterable[str]) -> list[Objection]:
     """Return why nodes could not start, or could not open their routes, with the files that were read."""
-    found = objections(Gate(cluster).stopping(names))
-    return [objection for objection in found if objection.ground in _NO_RETURN]
+    refusals = objections(Gate(cluster).stopping(names))
+    return [refusal for refusal in refusals if refusal.ground in _NO_RETURN]
 
 
 def stranded(cluster: Cluster, own: NatsConfig, joining: Iterable[NatsConfig]) -> list[str]:
-    """Return the running servers that lose their quorum when the ``joining`` nodes leave the cluster of ``own``."""
-    accounts = [
+    """Return the running servers of ``cluster`` that would lose their quorum when the ``joining`` nodes leave it.
+
+    ``own`` is the configuration of a node in that cluster. The list is empty if the quorum stays, or is lost already.
+    """
+    joining_servers = [
         (config.server_name.value, configured_system_account(config)) for config in joining if config.server_name
     ]
-    # a namesake with another identity is not in this cluster
-    members = {name for name, account in accounts if account == configured_system_account(own)}
-    named = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
-    staying = [name for node, name in named if node.is_up and name not in dict(accounts)]
+    joining_names = {name for name, _ in joining_servers}
+    # a server with the same name but another system account is not in this cluster
+    leaving_names = {name for name, account in joining_servers if account == configured_system_account(own)}
+    servers = [(node, node.server_name.value) for node in cluster.nodes if isinstance(node.server_name, Seen)]
+    staying = [name for node, name in servers if node.is_up and name not in joining_names]
+    leaving = [node.name for node, name in servers if name in leaving_names]
     gate = Gate(cluster)
-    leaving = [node.name for node, name in named if name in members]
-    is_lost = (
-        staying and gate.has_quorum and any(objection.ground is Ground.QUORUM for objection in gate.objections(leaving))
-    )
-    return staying if is_lost else []
+    if not staying or not gate.has_quorum:
+        return []
+    loses_quorum = any(refusal.ground is Ground.QUORUM for refusal in gate.objections(leaving))
+    return staying if loses_quorum else []

@@ -38,9 +38,9 @@ async def require_all_served(primary: PlannedNode, streams: Collection[StreamRec
     """Raise ``InputError`` unless the primary's disk has exactly these ``streams``, and their accounts have JWTs."""
     store = primary.before.store
     stored = await stored_streams(primary.before)
-    if gone := [stream.name for stream in streams if stream.is_file and stream.key not in stored]:
+    if missing := [stream.name for stream in streams if stream.is_file and stream.key not in stored]:
         raise InputError(
-            f"{primary.name} serves {len(gone)} streams that are not in {store}, such as {gone[0]}. A "
+            f"{primary.name} serves {len(missing)} streams that are not in {store}, such as {missing[0]}. A "
             f"restart loses them. {doctor_command('run')} shows how to keep them"
         )
     if orphaned := await _without_jwt((primary,), stored):
@@ -58,9 +58,9 @@ def require_all_recorded(primary: str, directories: Iterable[str], streams: Iter
 
     The plan cannot rule that out: during an interruption, the primary can restart without loading an account.
     """
-    if left_out := {_key_of(path) for path in directories} - {stream.key for stream in streams}:
+    if unrecorded := {_key_of(path) for path in directories} - {stream.key for stream in streams}:
         raise JoinFailed(
-            f"{primary} has not loaded {_describe(left_out)}. A cluster would delete that data. "
+            f"{primary} has not loaded {_describe(unrecorded)}. A cluster would delete that data. "
             "The plan of a new join shows how to keep it"
         )
 
@@ -90,7 +90,10 @@ async def _without_jwt(nodes: Iterable[PlannedNode], streams: Iterable[_Key]) ->
 
 
 async def _orphan_refusal(primary: PlannedNode, orphaned: Collection[_Key], served: Iterable[StreamRecord]) -> str:
-    """Return the refusal for streams of accounts without a JWT, with the steps to keep them or to set them aside."""
+    """Return the message that refuses a join because the primary has streams of accounts without a JWT.
+
+    It says how to keep the streams, and has a command for each account that moves its directory out of the store.
+    """
     accounts = {account for account, _ in orphaned}
     # a server keeps the streams of an expired account open until it stops
     restart = f"restart {primary.name}, then " if any(stream.account in accounts for stream in served) else ""

@@ -32,54 +32,70 @@ _WIDTH: Final = 78
 
 
 def plan_lines(plan: JoinPlan, mark: str) -> Iterator[str]:
-    """Yield the lines of the plan for display. Only paths exceed 80 columns."""
-    first = plan.nodes[0]
-    others = plan.nodes[1:]
-    names = ", ".join(node.name for node in others if not node.is_member)
-    what = "gets more nodes" if plan.grows else "becomes a cluster"
-    if plan.replacement is not None:
-        yield from wrapped(f"Replace {join_names(plan.replacement.names)}. The cluster then has these nodes:")
-    elif names:
-        yield from wrapped(f"{first.name} {what}: {names}")
-    else:
-        yield from wrapped(f"{first.name} is in a cluster with {', '.join(node.name for node in others)}")
+    """Yield the plan for display: a headline, the nodes, the steps with their effect on the data, and the backups.
+
+    ``mark`` is the ID of the join. Only paths exceed 80 columns.
+    """
+    yield from wrapped(_headline(plan))
     yield ""
     for node in plan.nodes:
-        listen = node.after.config.client if node.after.config else None
-        routes = node.network.route_listen.rpartition(":")[2]
-        yield f"  {node.name}  {node.shell.place.place}"
-        yield f"      client port {listen.port if listen else DEFAULT_CLIENT_PORT}, route port {routes}"
-        changed = [path.rpartition("/")[2] for path, _ in node.changes()]
-        if changed:
-            yield f"      changes {' and '.join(changed)}"
-        for file in plan.tls_files.get(node.name, ()):
-            yield from wrapped(file.description, "      ")
-        if node.name in plan.held:
-            yield from wrapped(f"has {plan.held[node.name]} streams of its own, which are kept but not used", "      ")
+        yield from _node_lines(plan, node)
     if plan.replacement is not None:
         yield ""
         yield from _replacement_lines(plan, plan.replacement)
-    elif plan.state is not None:
+    elif plan.state is not None:  # a plan from the files alone knows no streams
         yield ""
         yield from _data_lines(plan)
     yield ""
     yield from wrapped(f"Replaced files are kept in folders named before-join-{mark}.")
 
 
+def _headline(plan: JoinPlan) -> str:
+    """Return the first sentence of a plan: which nodes are replaced or added, or are in the cluster already."""
+    if plan.replacement is not None:
+        return f"Replace {join_names(plan.replacement.names)}. The cluster then has these nodes:"
+    primary, *others = plan.nodes
+    new_names = ", ".join(node.name for node in others if not node.is_member)
+    if new_names:
+        change = "gets more nodes" if plan.grows else "becomes a cluster"
+        return f"{primary.name} {change}: {new_names}"
+    return f"{primary.name} is in a cluster with {', '.join(node.name for node in others)}"
+
+
+def _node_lines(plan: JoinPlan, node: PlannedNode) -> Iterator[str]:
+    """Yield a node's directory and ports, the files that it gets, and the number of streams that it moves aside."""
+    listen = node.after.config.client if node.after.config else None
+    client_port = listen.port if listen else DEFAULT_CLIENT_PORT
+    _, _, route_port = node.network.route_listen.rpartition(":")
+    yield f"  {node.name}  {node.shell.place.place}"
+    yield f"      client port {client_port}, route port {route_port}"
+    changed_files = [path.rpartition("/")[2] for path, _ in node.changes()]
+    if changed_files:
+        yield f"      changes {' and '.join(changed_files)}"
+    for file in plan.tls_files.get(node.name, ()):
+        yield from wrapped(file.description, "      ")
+    if node.name in plan.held:
+        yield from wrapped(f"has {plan.held[node.name]} streams of its own, which are kept but not used", "      ")
+
+
 def step_titles(nodes: Sequence[PlannedNode], *, grows: bool, inherits: bool) -> tuple[str, str, str]:
-    """Return the titles of the three steps of a join: set up the nodes, start them, and add replicas."""
-    first = nodes[0].name
-    new = join_names(node.name for node in nodes[1:] if not node.is_member)
+    """Return the titles of the three steps of a join: set up the nodes, start them, and add replicas.
+
+    ``grows`` means that a running cluster gets more nodes. ``inherits`` means that the new nodes get a copy of the
+    primary's storage. With neither, a single instance becomes a cluster.
+    """
+    primary = nodes[0].name
+    new_names = join_names(node.name for node in nodes[1:] if not node.is_member)
     if grows:
         return (
-            f"Configure and start {new}" if new else "Write the routes of all nodes",
+            f"Configure and start {new_names}" if new_names else "Write the routes of all nodes",
             "Check that all nodes run",
             "Add replicas while clients work. Then restart the nodes whose routes have changed, one at a time",
         )
     if inherits:
-        set_up = f"Stop {first}, and copy its storage to {new}"
+        set_up = f"Stop {primary}, and copy its storage to {new_names}"
     else:
-        set_up = f"Stop all nodes, copy the storage of {first}, and register its streams"
+        set_up = f"Stop all nodes, copy the storage of {primary}, and register its streams"
     return set_up, "Start all nodes", "Add replicas while clients work"
 
 
@@ -93,25 +109,29 @@ def _step_lines(plan: JoinPlan, set_up_details: Sequence[str] = (), start_detail
 
 
 def _data_lines(plan: JoinPlan) -> Iterator[str]:
-    first = plan.nodes[0].name
+    """Yield the part of a plan on the data: its amount, the steps with the time without service, and the replicas."""
+    primary = plan.nodes[0].name
     streams = with_own_data(plan.streams)
-    consumers = 0
+    consumer_count = 0
     for stream in streams:
-        consumers += sum(consumer.is_durable for consumer in stream.consumers)
-    accounts = len({stream.account for stream in streams})
+        consumer_count += sum(consumer.is_durable for consumer in stream.consumers)
+    account_count = len({stream.account for stream in streams})
     size = f" ({size_words(plan.size)})" if plan.size else ""
-    yield from wrapped(f"{first} has {len(streams)} streams with {consumers} consumers in {accounts} accounts{size}.")
-    seconds = _RESTART_SECONDS + plan.size // _COPY_BYTES_A_SECOND + len(streams) // _STREAMS_A_SECOND
+    yield from wrapped(
+        f"{primary} has {len(streams)} streams with {consumer_count} consumers in {account_count} accounts{size}."
+    )
+    outage_seconds = _RESTART_SECONDS + plan.size // _COPY_BYTES_A_SECOND + len(streams) // _STREAMS_A_SECOND
     if plan.grows:
         yield from _step_lines(plan, ["The cluster keeps serving"])
     else:
-        start = "Streams and consumers can be created once they have a quorum"
-        yield from _step_lines(plan, [f"That takes about {seconds} s without service"], [start])
+        start_detail = "Streams and consumers can be created once they have a quorum"
+        yield from _step_lines(plan, [f"That takes about {outage_seconds} s without service"], [start_detail])
         yield from _memory_lines(plan)
     yield from _replica_lines(plan)
 
 
 def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str]:
+    """Yield the steps of a replacement, with its signing key, copies or removed peers, and then the replicas."""
     details = []
     if key_node := replacement.key_node:
         is_new = any(node.name == key_node and not node.is_member for node in plan.nodes)
@@ -130,18 +150,18 @@ def _replacement_lines(plan: JoinPlan, replacement: Replacement) -> Iterator[str
 
 def machine_lines(nodes: Sequence[PlannedNode], record: JoinRecord) -> Iterator[str]:
     """Yield what the operator has to do after a replacement: at the load balancer, and about the old machines."""
-    new = [node for node in nodes if not node.is_member] or nodes[-1:]
-    if record.former_hosts or any(node.name not in record.replaced for node in new):
+    new_nodes = [node for node in nodes if not node.is_member] or nodes[-1:]
+    if record.former_hosts or any(node.name not in record.replaced for node in new_nodes):
         yield from wrapped(f"In the load balancer, remove {join_names(record.former_hosts or record.replaced)}. Add:")
-        for node in new:
+        for node in new_nodes:
             yield f"  {node.after.route_host or node.client.rpartition(':')[0]}: {', '.join(_ports(node))}"
     yield from wrapped(
         "Do not let a lost machine return. If it may still exist, keep it off the "
-        f"network until you have {_stopped_for_good(nodes[0])} there."
+        f"network until you have {_how_to_disable(nodes[0])} there."
     )
 
 
-def _stopped_for_good(node: PlannedNode) -> str:
+def _how_to_disable(node: PlannedNode) -> str:
     """Return how to keep an old machine from starting Symphony, if it has the same service as a node."""
     service = node.shell.service.removeprefix("sudo ")
     if not service.startswith("systemctl ") or "{node}" in service or "@" in service:
@@ -159,15 +179,17 @@ def _ports(node: PlannedNode) -> Iterator[str]:
 
 
 def _replica_lines(plan: JoinPlan) -> Iterator[str]:
-    streams = with_own_data(plan.streams)
-    wanted = replicas_wanted(len(plan.nodes))
-    limited = by_key((reason, name) for (_, name), reason in plan.limited.items())
-    for reason, own in limited.items():
-        yield from wrapped(f"No new replicas for {first_few(own, 3)}. {reason}.")
+    """Yield the end of a plan: the streams without room, the replica count of the others, and the warnings."""
+    names_by_reason = by_key((reason, name) for (_, name), reason in plan.limited.items())
+    for reason, names in names_by_reason.items():
+        yield from wrapped(f"No new replicas for {first_few(names, 3)}. {reason}.")
+    replicas = replicas_wanted(len(plan.nodes))
+    other = "other " if names_by_reason else ""
+    plural_ending = "s" if replicas > 1 else ""
+    has_memory_mirrors = len(with_own_data(plan.streams)) < len(plan.streams)
+    exception = ", except mirrors in memory" if has_memory_mirrors else ""
     yield from wrapped(
-        f"Every {'other ' if limited else ''}stream gets {wanted} replica{'s' if wanted > 1 else ''}"
-        f"{', except mirrors in memory' if len(streams) < len(plan.streams) else ''}. "
-        "At the end, all replicas are compared."
+        f"Every {other}stream gets {replicas} replica{plural_ending}{exception}. At the end, all replicas are compared."
     )
     yield from loss_lines(plan.losses)
     if plan.warning:
@@ -175,6 +197,7 @@ def _replica_lines(plan: JoinPlan) -> Iterator[str]:
 
 
 def _memory_lines(plan: JoinPlan) -> Iterator[str]:
+    """Yield a sentence with the memory streams that the join backs up, if there are any."""
     state = plan.state
     cluster = plan.nodes[0].network.cluster_name
     names = [

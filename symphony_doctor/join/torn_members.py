@@ -34,11 +34,11 @@ async def has_meta_group(node: NodeFiles) -> bool:
 async def require_nothing_newer(node: NodeFiles, primary: NodeFiles) -> None:
     """Raise ``InputError`` unless the primary has each stream of a node, at least up to the same message."""
     # the primary is read last, so that writes in between do not make it seem behind
-    own_ends = await _last_sequences(node)
+    node_ends = await _last_sequences(node)
     primary_ends = await _last_sequences(primary)
-    for key, own_end in sorted(own_ends.items()):
+    for key, node_end in sorted(node_ends.items()):
         primary_end = primary_ends.get(key)
-        if own_end is None or primary_end is None or primary_end < own_end:
+        if node_end is None or primary_end is None or primary_end < node_end:
             raise InputError(
                 f"{node.server_name} may have messages of stream {key.name} that {primary.server_name} lacks. Nothing "
                 f"was changed. To continue without them, move {_folder(node, key)} out of the store"

@@ -86,11 +86,11 @@ class _PlannedHosts(NodeHosts):
 
 
 async def check_plan(plan: JoinPlan, session: ChangeSession, *, stops: bool) -> None:
-    """Raise ``InputError`` if a join has a new node that the user did not name, or its files would have new errors.
+    """Raise ``InputError`` if a planned join must not run.
 
-    It also refuses nodes that share a directory.
-
-    ``stops`` means that the join stops nodes. Then ``check_stops`` must pass too.
+    A new node must be one that the user has named, no two nodes may share a directory, and the planned files must
+    not have errors that the current ones lack. If the join ``stops`` nodes, they must also be able to start again,
+    and no other cluster may need them for its quorum.
     """
     for node in plan.nodes:
         # replace the identity and the data only of nodes that the user has specified
@@ -131,10 +131,10 @@ async def check_stops(
     """
     if planned is None:
         planned = await _cluster_from_files(nodes, session, is_planned=True)
-    # the members of a cluster that grows keep running
+    # the members of a cluster that gets more nodes keep running
     stopping = [node.name for node in nodes if not (grows and node.is_member)]
-    if obstacles := cannot_return(planned, stopping):
-        reasons = "; ".join(obstacle.text for obstacle in obstacles)
+    if refusals := cannot_return(planned, stopping):
+        reasons = "; ".join(refusal.text for refusal in refusals)
         raise InputError(f"{reasons}. Nothing was changed. {repair_advice()}")
     await _check_other_clusters(nodes, session)
 
@@ -147,7 +147,7 @@ async def _check_other_clusters(nodes: Sequence[PlannedNode], session: ChangeSes
         if node.is_member or config is None:
             continue
         if config.cluster is None or not config.cluster.routes:
-            continue
+            continue  # it is standalone
         request = Request(
             directories=(node.shell.place,),
             environment=node.shell.environment,

@@ -49,7 +49,7 @@ def confirmation_advice(names: Iterable[str]) -> str:
     return f"To confirm the loss, use {options}"
 
 
-async def report_result(context: JoinContext, steps: Join) -> int:
+async def report_result(context: JoinContext, join: Join) -> int:
     """Print the result of a join and the cluster's health. Return the exit status; raise ``JoinFailed`` for losses.
 
     The status is 1 if a check finds an error, a stream has too few replicas, or a stream that only a replaced node had
@@ -57,11 +57,11 @@ async def report_result(context: JoinContext, steps: Join) -> int:
     """
     record = context.record
     context.tell("\n")
-    under_replicated = steps.replication.limited
+    under_replicated = join.replication.limited
     for reason, stream_names in under_replicated.items():
         print_paragraph(context, f"Too few replicas for {first_few(stream_names, 3)}: {reason}.")
     require_no_losses(context, "join")
-    for paragraph in _summary_paragraphs(context, steps.replication.compared):
+    for paragraph in _summary_paragraphs(context, join.replication.compared):
         print_paragraph(context, paragraph)
     if record.replaced:
         context.tell("\n".join(machine_lines(context.nodes, record)))
@@ -69,8 +69,8 @@ async def report_result(context: JoinContext, steps: Join) -> int:
     # waiting does not bring the replicas that the join has omitted
     wait_seconds = 0 if under_replicated else _HEALTH_WAIT_SECONDS
     errors = await _report_remaining_errors(context, wait_seconds)
-    if steps.outdated:
-        print_paragraph(context, f"The new routes of {join_names(steps.outdated)} take effect with the next restart.")
+    if join.outdated:
+        print_paragraph(context, f"The new routes of {join_names(join.outdated)} take effect with the next restart.")
         if not errors:
             context.tell(f"{doctor_command('run')} shows how to restart safely.")
     context.tell("\n".join(result_lines(record.lost_streams)))
@@ -78,7 +78,7 @@ async def report_result(context: JoinContext, steps: Join) -> int:
     are_streams_restored = all(stream.is_restored for stream in record.lost_streams)
     if errors or under_replicated or not are_streams_restored:
         return 1
-    if not steps.outdated:
+    if not join.outdated:
         context.tell(f"{timeout_words(context.session.report) or 'Healthy'}.")
     return 0
 

@@ -190,15 +190,21 @@ async def _are_up(request: JoinRequest, session: ChangeSession) -> bool:
 
 
 async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile, session: ChangeSession) -> int:
-    """Plan a new join, and run as much of it as the mode allows. ``last`` is the record of the previous join."""
+    """Plan a new join, print the plan, and run as much of it as the mode allows. Return the exit status.
+
+    A dry run ends after the plan, and ``--config-only`` only writes the files. ``last`` is the record of the
+    previous join.
+    """
     join_id = f"{time.strftime('%Y%m%d')}-{secrets.token_hex(2)}"
     is_offline = request.mode is Mode.CONFIG_ONLY and session.request.credentials is None
     replaced = () if is_offline else request.replaced
     plan = await plan_join(request.shells, request.addresses, session, replaced, join_id)
     record = _new_record(request, plan, join_id, last)
     propose_keys(session)
-    if plan.held or plan.limited:
-        # an earlier confirmation does not cover streams that are set aside or that get too few replicas
+    moves_streams_aside = bool(plan.held)
+    leaves_too_few_replicas = bool(plan.limited)
+    if moves_streams_aside or leaves_too_few_replicas:
+        # an earlier confirmation does not cover these effects
         session.ask_again()
     context = JoinContext(plan.nodes, record, file, session)
     context.tell("\n".join((*plan_lines(plan, join_id), *keys_lines(session, plan.accounts))))
@@ -256,7 +262,8 @@ async def _confirm_and_join(
 ) -> int:
     """Get all confirmations, lock the nodes, check again that they may stop, and join them. Return the exit status.
 
-    ``verify_plan`` runs under the locks, and raises if the plan is outdated. ``is_replacement`` means ``--replace``.
+    ``verify_plan`` runs under the locks, and raises if the cluster has changed since the plan.
+    ``is_replacement`` means ``--replace``.
     """
     if await _lacks_options(plan, context):
         raise Declined("Nothing was changed")
@@ -277,8 +284,9 @@ async def _prepare_replacement(request: JoinRequest, replacement: Replacement, c
     """Record the replaced hosts and the backups of the lost streams, and print which streams will be restored."""
     record = context.record
     record.former_hosts = replacement.former_hosts
-    # in a cluster that still works (`grows`), a replacement can be undone until a new node starts
-    record.is_unstarted = record.grows
+    # in a cluster that still has a quorum, a replacement can be undone until a new node starts
+    has_quorum = record.grows
+    record.is_unstarted = has_quorum
     if replacement.lost_streams:
         directories = (*request.backups, *saved_directories(context.session))
         record.lost_streams = list(await with_backups(replacement.lost_streams, directories, context.session))
@@ -421,15 +429,17 @@ async def _carry_out(context: JoinContext) -> int:
     session = context.session
     join = Join(context)
     config = context.primary.after.config
-    identity = config.system_account.value if config is not None and config.system_account is not None else ""
-    work = join_work(session, context.record.places[0], identity)
+    system_account = config.system_account.value if config is not None and config.system_account is not None else ""
+    # the record by which other commands recognise an interrupted join; None within `fix`
+    work = join_work(session, context.record.places[0], system_account)
     # within `fix`, the whole join is one step of that plan
     runner = Runner(session, Checklist(session.dialogue, is_shown=work is not None))
     try:
         await runner.run_plan(context.current_change, join_steps(join), work)
     except PlanFailed as failure:
-        outcome = failure.step.outcome if isinstance(failure.step, JoinStep) else ""
-        message = ". ".join(filter(None, (str(failure.cause).removesuffix("."), outcome)))
+        undo_outcome = failure.step.outcome if isinstance(failure.step, JoinStep) else ""
+        cause = str(failure.cause).removesuffix(".")
+        message = ". ".join(filter(None, (cause, undo_outcome)))
         raise JoinFailed("\n".join(filter(None, (message, failure.way_back.text)))) from None
     except asyncio.CancelledError:
         context.tell(resume_advice(context.record))

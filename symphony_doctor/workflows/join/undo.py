@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from symphony_doctor.changes.session import Outdated
-from symphony_doctor.derivation.node_files import NATS, read_nodes
+from symphony_doctor.derivation.node_files import NATS, PlannedNode, read_nodes
 from symphony_doctor.errors import DoctorError, UsageError
 from symphony_doctor.join.context import JoinContext, request_for, require_tested
 from symphony_doctor.join.memory import NamedLoss, refilled
@@ -40,7 +42,7 @@ async def confirm_and_undo(context: JoinContext) -> None:
     is_config_only = record.phase is Phase.CONFIGURED_ONLY
     losses = []
     if not is_config_only:
-        losses = await _plan_undo(context)
+        losses = await _prepare_undo(context)
     context.tell("\n".join(loss_lines(losses)))
     # in the `REVERSIBLE` phases, no stream is on another node, so none must be moved back
     if record.phase in REVERSIBLE:
@@ -58,7 +60,7 @@ async def confirm_and_undo(context: JoinContext) -> None:
         """Plan again, and raise ``Outdated`` for a loss that was not confirmed."""
         if is_config_only:
             return
-        for loss in await _plan_undo(context):
+        for loss in await _prepare_undo(context):
             if loss.key not in record.confirmed:
                 raise Outdated(loss.text)
 
@@ -90,7 +92,7 @@ def is_irreversible(record: JoinRecord) -> bool:
 
     The join of a standalone primary can always be undone. A join to an existing cluster cannot, once new nodes may have
     streams: outside the ``REVERSIBLE`` phases. A replacement of lost nodes becomes final earlier: when a new node
-    starts, or as soon as one could start if it ``inherits`` a lost node's name and the primary's data.
+    starts, or as soon as one could start if it gets a lost node's name and the primary's data.
     """
     is_configured_replacement = bool(record.replaced) and record.phase is Phase.CONFIGURED
     if is_configured_replacement and record.version >= _REPLACEMENT_RECORD_VERSION:
@@ -106,8 +108,8 @@ def is_irreversible(record: JoinRecord) -> bool:
 
 def why_irreversible(record: JoinRecord, primary: str) -> str:
     """Return why a join can no longer be undone, and the next step."""
-    # `inherits`: the cluster had lost its quorum, and the new nodes took the names of the lost ones
-    if record.inherits:
+    had_lost_quorum = record.inherits
+    if had_lost_quorum:
         return (
             f"cannot undo this join: without the new nodes, {primary} has no quorum, and the lost nodes cannot return. "
             "Run join again if it is not complete"
@@ -124,34 +126,42 @@ def resume_advice(record: JoinRecord) -> str:
     return f"The join is not complete. Run the same command again to continue{undo}"
 
 
-async def _plan_undo(context: JoinContext) -> list[NamedLoss]:
-    """Examine the nodes that an undo relies on, and return its losses. Raises ``UsageError`` or ``InputError``.
+async def _prepare_undo(context: JoinContext) -> list[NamedLoss]:
+    """Verify that an undo can run, and return its losses. Raises ``UsageError`` or ``InputError``.
 
-    Only an undo that makes the primary standalone again can lose data, and not once it is ``WITHDRAWN``, when just the
-    files remain to be restored. Also point the session at the nodes that have data.
+    Only an undo that makes the primary standalone again can lose data. If the undo works on a running cluster, also
+    point the session at the nodes with data, and update the record's list of mirrors that need no backup.
     """
-    session = context.session
     record = context.record
     if record.is_unstarted:
         # a replacement that has started no new node, according to its record
         await _require_unstarted(context)
         return []
-    moves_streams = record.phase not in REVERSIBLE
-    if session.request.credentials is None and await _needs_system_account(context):
+    if context.session.request.credentials is None and await _needs_system_account(context):
         raise UsageError("--creds FILE is missing. This undo needs system-account credentials")
-    if moves_streams or record.grows:
-        nodes_with_data = [node for node in context.nodes if moves_streams or node.is_member]
-        session.read_from(request_for(session.request, nodes_with_data))
-        cluster = await session.observe()
-        # the mirrors in memory that need no backup, because their origins refill them
-        record.refilled = refilled(cluster)
-    if moves_streams:
+
+    must_move_streams_back = record.phase not in REVERSIBLE
+    has_extended_cluster = record.grows
+    if must_move_streams_back:
+        await _observe_nodes_with_data(context, context.nodes)
         # any other undo only restores the server's own files, and must work after an untested version was refused
-        await require_tested(context.nodes, session.request)
-    was_cluster_before = record.grows or record.inherits
-    if was_cluster_before or record.phase is Phase.WITHDRAWN:
+        await require_tested(context.nodes, context.session.request)
+    elif has_extended_cluster:
+        await _observe_nodes_with_data(context, [node for node in context.nodes if node.is_member])
+
+    was_cluster_before = has_extended_cluster or record.inherits
+    only_files_remain = record.phase is Phase.WITHDRAWN
+    if was_cluster_before or only_files_remain:
         return []
     return await losses_of_undo(context)
+
+
+async def _observe_nodes_with_data(context: JoinContext, nodes: Sequence[PlannedNode]) -> None:
+    """Point the session at some nodes, and record their mirrors in memory that the origins refill after a restart."""
+    session = context.session
+    session.read_from(request_for(session.request, nodes))
+    cluster = await session.observe()
+    context.record.refilled = refilled(cluster)
 
 
 async def _needs_system_account(context: JoinContext) -> bool:
@@ -194,7 +204,7 @@ async def _apply_undo(context: JoinContext, *, is_config_only: bool) -> None:
         await context.stop([] if is_config_only else new_nodes)
     elif not is_config_only:
         await _remove_new_nodes(context)
-    # a primary whose cluster the join only extended (`grows`) keeps running
+    # a primary whose cluster the join only extended keeps running
     restarts_primary = not is_config_only and not record.grows
     await _restore_files(context, restarts=restarts_primary)
 
