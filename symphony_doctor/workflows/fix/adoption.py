@@ -1,4 +1,7 @@
-"""Brings streams that the meta group does not know into the cluster: check, keep, start, and restore."""
+"""Brings streams that the meta group does not know into the cluster, whose servers would otherwise delete them.
+
+The streams are checked and put into restore points. Then their nodes start, and the streams are restored.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ from symphony_doctor.sources.nats.credentials import Credentials
 from symphony_doctor.workflows.backup.kept_streams import restore_kept, snapshot_folder
 
 _START_SECONDS: Final = 300.0
-_DELETES_WITHIN: Final = 60.0
+_ORPHAN_CLEANUP_SECONDS: Final = 60.0
 """Seconds after its start. A server looks for unassigned streams after 30, and a little later if it is busy."""
 
 _Unassigned = Mapping[str, Collection[StreamKey]]
@@ -42,16 +45,18 @@ _Unassigned = Mapping[str, Collection[StreamKey]]
 
 
 async def restore_for_fix(change: Change, action_io: ActionIO, names: Sequence[str]) -> str:
-    """Start the named nodes under the net, if any, and restore all kept streams. Return a sentence on the result.
+    """Start the named nodes, if any, and restore the streams in all restore points. Return a sentence on the result.
 
-    Raises ``RepairRefused`` before any change, and ``RepairFailed`` after one.
+    A server deletes the streams that its meta group does not know soon after its start, so these get a restore point
+    first. Raises ``RepairRefused`` before any change, and ``RepairFailed`` after one.
     """
     session = change.session
     unassigned = Prediction(session.cluster).unassigned
     key = _plan_system_key(session, names)
-    _require_logins(session, {stream.account for stream in chain.from_iterable(unassigned.values())})
+    accounts = {stream.account for stream in chain.from_iterable(unassigned.values())}
+    _require_logins(session, accounts)
     if names:
-        await _rehearse(change, unassigned)
+        await _dry_run(change, unassigned)
     try:
         if names:
             await _keep_and_start(change, action_io, names, unassigned, key)
@@ -61,7 +66,11 @@ async def restore_for_fix(change: Change, action_io: ActionIO, names: Sequence[s
 
 
 def _plan_system_key(session: ChangeSession, starting: Sequence[str]) -> KeyPlan | None:
-    """Return how one of the ``starting`` nodes gives the doctor its system login; ``None`` if it has one."""
+    """Return the plan by which a ``starting`` node loads a signing key for the system account; ``None`` if needless.
+
+    The doctor needs that key only if it has no login to the system account. Raises ``RepairRefused`` if it has no
+    login and cannot get one.
+    """
     cluster = session.cluster
     account = system_account(cluster) or ""
     if not lacks_system_account(cluster, session.access):
@@ -91,15 +100,18 @@ def _require_logins(session: ChangeSession, accounts: Collection[str]) -> None:
             raise RepairRefused(missing_credentials(account, cluster))
 
 
-async def _rehearse(change: Change, unassigned: _Unassigned) -> None:
-    """Raise ``RepairRefused`` unless the streams could be kept and restored as they are now.
+async def _dry_run(change: Change, unassigned: _Unassigned) -> None:
+    """Raise ``RepairRefused`` unless the unassigned streams, as they are now, could be copied and restored.
 
-    A node that was stopped for them cannot start again without a restore, so this precedes the first stop.
+    A node that was stopped for these streams cannot start again without a restore, so this test precedes the first
+    stop.
     """
     session = change.session
-    holders = [node_of(session.cluster, name) for name in unassigned]
-    if all(node.is_down for node in holders) or any(_deletes_soon(session.cluster, node) for node in holders):
-        return
+    nodes = [node_of(session.cluster, name) for name in unassigned]
+    if all(node.is_down for node in nodes):
+        return  # no stop lies ahead
+    if any(_is_about_to_delete_streams(session.cluster, node) for node in nodes):
+        return  # only a stop at once saves the streams
     try:
         for name in unassigned:
             await change.examine(session.shells[name], Operation.RESTART)
@@ -108,40 +120,45 @@ async def _rehearse(change: Change, unassigned: _Unassigned) -> None:
         raise RepairRefused(f"{error}. No node was stopped") from None
 
 
-def _deletes_soon(cluster: Cluster, node: Node) -> bool:
+def _is_about_to_delete_streams(cluster: Cluster, node: Node) -> bool:
     """Tell whether a server has just started with a meta leader, so that only a stop at once saves its streams."""
-    return node.is_up and bool(meta_leader(node)) and cluster.observed_at - last_start(node) < _DELETES_WITHIN
+    return node.is_up and bool(meta_leader(node)) and cluster.observed_at - last_start(node) < _ORPHAN_CLEANUP_SECONDS
 
 
 async def _keep_and_start(
     change: Change, action_io: ActionIO, names: Sequence[str], unassigned: _Unassigned, key: KeyPlan | None
 ) -> None:
-    """Stop the nodes with unassigned streams, and start all named nodes once each of these has its restore point."""
+    """Stop the nodes with unassigned streams, give each a restore point, and then start all named nodes.
+
+    If any stream cannot be protected, start no node and raise ``NotDoneError``. With a ``key``, the start also loads
+    a signing key for the system account.
+    """
     session = change.session
     shells = session.shells
     for name in unassigned:
         await action_io.node(name).control("stop")
-    unassigned = _after_stop(unassigned, await session.observe())
+    unassigned = _unassigned_after_stop(unassigned, await session.observe())
     try:
         export = await _require_restorable(session, unassigned)
         for name in unassigned:
             await change.examine(shells[name], Operation.START)
         for name in unassigned:
             await change.keep_streams(shells[name])
-        _require_kept(await session.observe(), unassigned)
+        _require_restore_points(await session.observe(), unassigned)
     except DoctorError as error:
         advice = f"Nothing was deleted. Do not start {join_names(unassigned)} yet; {repair_advice()}"
         raise NotDoneError(f"{error}. {advice}") from None
 
-    await _withdraw_uneven_streams(session, unassigned, export)
-    async with adding_key(change, key) if key else nullcontext():
+    await _remove_uneven_streams_from_stores(session, unassigned, export)
+    around_start = adding_key(change, key) if key else nullcontext()
+    async with around_start:
         for name in names:
             await action_io.node(name).control("start")
         for name in names:
             await action_io.until_healthy(Goal.UP.value.split(","), _START_SECONDS, name)
 
 
-def _after_stop(planned: _Unassigned, cluster: Cluster) -> _Unassigned:
+def _unassigned_after_stop(planned: _Unassigned, cluster: Cluster) -> _Unassigned:
     """Return the unassigned streams of the stopped nodes. Up to its stop, a server can create and delete some."""
     predicted = Prediction(cluster).unassigned
     unassigned = {}
@@ -154,30 +171,30 @@ def _after_stop(planned: _Unassigned, cluster: Cluster) -> _Unassigned:
     return unassigned
 
 
-def _require_kept(cluster: Cluster, unassigned: _Unassigned) -> None:
+def _require_restore_points(cluster: Cluster, unassigned: _Unassigned) -> None:
     """Raise ``NotDoneError`` unless each unassigned stream is in a restore point of its node."""
     for name, streams in unassigned.items():
         node = cluster.node(name)
         points = node.store.value.restore_points if node and isinstance(node.store, Seen) else ()
-        kept = chain.from_iterable(point.streams or () for point in points if not point.is_compared)
-        if lacking := set(streams) - {StreamKey(stream.account, stream.name) for stream in kept}:
-            raise NotDoneError(f"no restore point of {name} has stream {min(lacking).name}")
+        protected = chain.from_iterable(point.streams or () for point in points if not point.is_compared)
+        if unprotected := set(streams) - {StreamKey(stream.account, stream.name) for stream in protected}:
+            raise NotDoneError(f"no restore point of {name} has stream {min(unprotected).name}")
 
 
-async def _withdraw_uneven_streams(session: ChangeSession, unassigned: _Unassigned, export: Export) -> None:
-    """Leave a kept stream only in its restore points, unless every node has all its messages.
+async def _remove_uneven_streams_from_stores(session: ChangeSession, unassigned: _Unassigned, export: Export) -> None:
+    """Remove a stream from the stores unless every node has all its messages. It stays in the restore points.
 
-    A client that creates the stream before the sweep gets the old directories as replicas. Their new Raft group takes
-    them for equal, so a shorter one can lead while no file shows a loss.
+    A client that creates the stream before the server's orphan cleanup gets the old directories as replicas. Their
+    new Raft group takes them for equal, so a shorter one can lead while no file shows a loss.
     """
-    for place in _in_stores(session, unassigned):
+    for place in _places_in_stores(session, unassigned):
         uneven = [KeptStream(*key) for key in place.streams if export.complete_copies[key] < session.cluster.size]
         if uneven:
             await restore_points.discard(place.shell, place.path, uneven)
 
 
-def _in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[Place]:
-    """Return where the unassigned streams are. Raises ``NotDoneError`` for an unread store."""
+def _places_in_stores(session: ChangeSession, unassigned: _Unassigned) -> list[Place]:
+    """Return each store with unassigned streams, and their keys. Raises ``NotDoneError`` for an unread store."""
     shells = session.shells
     places = []
     for node in session.cluster.nodes:
@@ -194,11 +211,11 @@ async def _require_restorable(session: ChangeSession, unassigned: _Unassigned) -
     """Raise ``NotDoneError`` unless each stream makes a snapshot that fits the limits of its account and the nodes."""
     session.dialogue.warn("Checking that the streams can be restored ...")
     with snapshot_folder(session) as folder:
-        export = await export_streams(_in_stores(session, unassigned), folder)
+        export = await export_streams(_places_in_stores(session, unassigned), folder)
     fits = fit_streams(_room_after_start(session.cluster), list(export.streams.values()))
-    obstacles = export.unreadable | {key: fit.reason for key, fit in fits.items() if not fit.replicas}
-    if obstacles:
-        (_, name), reason = min(obstacles.items())
+    refusals = export.unreadable | {key: fit.reason for key, fit in fits.items() if not fit.replicas}
+    if refusals:
+        (_, name), reason = min(refusals.items())
         raise NotDoneError(f"stream {name} could not be restored: {reason}")
     return export
 

@@ -133,7 +133,11 @@ class Agreement:
         return self._confirms(_restart_loss_identifier(restart), (loss,), label)
 
     def _confirms(self, key: tuple[str, str, tuple[str, ...]], lines: tuple[str, ...], label: str) -> bool:
-        """Tell whether the user confirms a loss, by an option or when asked. Each is asked about once."""
+        """Tell whether the user confirms a loss, by an option or by typing a name. Each loss is asked about only once.
+
+        ``key`` identifies the loss, and has the name to type in the middle. ``lines`` describe the loss, and
+        ``label`` names its step in the warning after a no.
+        """
         _, name, _ = key
         if key not in self._answers_on_losses:
             is_accepted = name in self._confirmed_names or self._dialogue.agrees_to_loss(lines[0], name, *lines[1:])

@@ -15,9 +15,10 @@ from symphony_doctor.workflows.fix.planner import WholePlan
 
 
 def ask_for_decisions(session: ChangeSession, report: Report, whole_plan: WholePlan, answers: dict[str, bool]) -> bool:
-    """Ask about the new choices in a plan, once for each check. Return true if the plan has one that was declined.
+    """Ask whether to apply each repair of a plan that is the operator's choice, once for each check.
 
-    ``answers`` gets the answer for each finding, by its ID.
+    Choices that the options or earlier ``answers`` have made are not asked about. The new answers are added to
+    ``answers``, by finding ID. Return true if the user has declined any, so that the caller must plan again.
     """
     dialogue = session.dialogue
     if not dialogue.can_ask or session.options.dry_run:
@@ -39,4 +40,4 @@ def _explanation(findings: Sequence[ReportedFinding]) -> Iterator[str]:
         yield from filter(None, (finding.title, finding.detail, finding.decision))
         for remedy in proposals(reported):
             if remedy.is_choice:
-                yield from (f"{label}: {words}" for label, words in (("Repair", remedy.title), *remedy.parts))
+                yield from (f"{label}: {text}" for label, text in (("Repair", remedy.title), *remedy.parts))

@@ -1,4 +1,4 @@
-"""Rehearses the procedures of a plan, so that it shows the differences of their files, or their refusals."""
+"""Dry runs of the procedures of a plan, so that the plan shows the differences in their files, or their refusals."""
 
 from __future__ import annotations
 
@@ -27,30 +27,34 @@ _MAX_LINES: Final = 40
 async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapping[str, NodeShell]) -> WholePlan:
     """Return the plan with a diff of each configuration file that a step rebuilds from those of other nodes.
 
-    A step that cannot finish is declined, with the steps that need it. ``shells`` read the files, by node name.
+    Each step gets a dry run. A step that cannot finish is refused, and the steps for its symptoms are dropped. If its
+    start of a node was to load the signing key of the system account, that key and all that waits for it are dropped
+    too. ``shells`` read the files, by node name.
     """
-    rehearsal = Rehearsal(cluster, shells)
+    dry_run = Rehearsal(cluster, shells)
     key = whole_plan.key
+    has_lost_key = False
     steps = []
-    declined: list[DeclinedStep] = []
+    refusals: list[DeclinedStep] = []
     for planned in whole_plan.plan.steps:
-        if any(refusal.finding == planned.cause for refusal in declined):
+        is_cause_refused = any(refusal.finding == planned.cause for refusal in refusals)
+        if is_cause_refused:
             continue
         try:
             difference = await _difference(planned, shells)
             # the step itself examines a node that has no shell yet
             with suppress(NodeFailed):
-                await rehearsal.procedure(planned.step)
+                await dry_run.procedure(planned.step)
             steps.append(replace(planned, difference=difference))
         except (RepairRefused, DoctorError) as error:
-            declined.append(decline_step(planned, str(error)))
-            if key is not None and not key.is_extra and key.node in planned.step.stops:
-                # the key of the system account was to come with this start
-                key = None
-    if key is not whole_plan.key:
+            refusals.append(decline_step(planned, str(error)))
+            was_to_load_key = key is not None and not key.is_extra and key.node in planned.step.stops
+            if was_to_load_key:
+                has_lost_key = True
+    if has_lost_key:
         steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
         whole_plan = replace(whole_plan, key=None, waiting=frozenset(), deferred=())
-    plan = replace(whole_plan.plan, steps=tuple(steps), declined=(*whole_plan.plan.declined, *declined))
+    plan = replace(whole_plan.plan, steps=tuple(steps), declined=(*whole_plan.plan.declined, *refusals))
     return replace(whole_plan, plan=plan)
 
 

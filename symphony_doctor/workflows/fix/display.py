@@ -41,7 +41,7 @@ from symphony_doctor.workflows.fix.restarts import foreseen_restart_key, restart
 from symphony_doctor.workflows.fix.steps import foreseen_key, keys_of
 
 
-class _Item(Struct, frozen=True, kw_only=True):
+class _PlanItem(Struct, frozen=True, kw_only=True):
     """A numbered step of a plan."""
 
     keys: tuple[StepKey, ...]
@@ -64,35 +64,46 @@ class PlanDisplay:
         self._checklist = checklist
         self._is_first = True
         self._earlier_refusals: set[DeclinedStep] = set()
-        self._confirmed_items: list[_Item] = []
+        self._confirmed_items: list[_PlanItem] = []
 
     def show(self, whole_plan: WholePlan, *, is_covered: bool) -> None:
-        """Show a plan. If an earlier confirmation covers it, show only the repairs that it newly declines."""
-        width = self._session.dialogue.width
+        """Print the numbered steps of a plan, and the repairs that it refuses and no earlier plan has refused.
+
+        The steps of a later plan are omitted if an earlier confirmation covers them (``is_covered``).
+        """
         text = ""
         items = self._items(whole_plan)
         if items and (self._is_first or not is_covered):
-            count = plural(len(items), "step")
-            text = f"Plan with {count}\n" if self._is_first else f"Another plan is needed, with {count}\n"
-            for item in items:
-                self._checklist.repeat(*item.keys)
-                number = self._checklist.number(*item.keys)
-                text += numbered_text(number, item.title, item.lines, width) + item.commands
-            for item in items:
-                self._checklist.share_number(item.keys, item.later_keys)
+            text = self._numbered_list(items)
         elif self._is_first:
             text = "Nothing will be changed.\n"
         refusals = [refusal for refusal in whole_plan.plan.declined if refusal not in self._earlier_refusals]
-        self._session.dialogue.tell(text + declined_text(refusals, width))
+        self._session.dialogue.tell(text + declined_text(refusals, self._session.dialogue.width))
         self._earlier_refusals.update(refusals)
         self._is_first = False
+
+    def _numbered_list(self, items: Sequence[_PlanItem]) -> str:
+        """Give each item its number in the checklist, and return the list with its heading."""
+        count = plural(len(items), "step")
+        text = f"Plan with {count}\n" if self._is_first else f"Another plan is needed, with {count}\n"
+        for item in items:
+            self._checklist.repeat(*item.keys)  # a step that has run before gets a new number
+            number = self._checklist.number(*item.keys)
+            text += numbered_text(number, item.title, item.lines, self._session.dialogue.width) + item.commands
+        for item in items:
+            self._checklist.share_number(item.keys, item.later_keys)
+        return text
 
     def expect(self, confirmed_plan: WholePlan) -> None:
         """Note the steps of a confirmed plan, each of which must get a line."""
         self._confirmed_items += self._items(confirmed_plan)
 
     def close(self, report: Report, awaiting_restart: Collection[str]) -> None:
-        """Give a line to each confirmed step that never ran: it was not needed, or is left for the last ``report``."""
+        """Print a result line for each confirmed step that never ran.
+
+        The step counts as left out if the last ``report`` still has its finding, or if its node is
+        ``awaiting_restart``. Otherwise it was not needed.
+        """
         remaining_ids = {reported.id for reported in report.findings}
         for item in self._confirmed_items:
             if not self._checklist.has(*item.keys) or self._checklist.has_ended(*item.keys):
@@ -101,10 +112,15 @@ class PlanDisplay:
             verdict = Verdict.LEFT_OUT if is_needed else Verdict.NOT_NEEDED
             self._checklist.tick(StepResult(item.keys, ascii_only(item.title), verdict))
 
-    def _items(self, whole_plan: WholePlan) -> list[_Item]:
-        """Return the steps of a plan in the order in which they run."""
+    def _items(self, whole_plan: WholePlan) -> list[_PlanItem]:
+        """Return the items of a plan in the order in which they run.
+
+        The repairs and restarts that work without the system account come first, between the two steps that add its
+        signing key. Then follow those that wait for that key, and last the repairs that only a later plan will have.
+        """
         session = self._session
         includes_restarts = session.options.restart or whole_plan.controls_nodes
+        # if the doctor does not restart nodes, the plan shows the commands for the user
         render = None if includes_restarts else command_printer(session.cluster, session.request)
         steps = whole_plan.plan.steps
         ready_steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
@@ -116,9 +132,11 @@ class PlanDisplay:
 
         repaired_ids = whole_plan.repaired
         later_restarts = [restart for restart in restarts if restart.is_later and waiting_steps]
+        # after a restart just for the key, all repairs are planned again
+        restarts_for_key = bool(whole_plan.key and whole_plan.key.is_extra)
         return [
             *(_key_item(step, repaired_ids) for step in first_key_steps),
-            *_repair_items(ready_steps, render, is_planned_again=bool(whole_plan.key and whole_plan.key.is_extra)),
+            *_repair_items(ready_steps, render, is_planned_again=restarts_for_key),
             *(_restart_item(restart) for restart in restarts if restart not in later_restarts),
             *(_key_item(step, repaired_ids) for step in last_key_steps),
             *_repair_items(waiting_steps, render, is_planned_again=True),
@@ -127,17 +145,23 @@ class PlanDisplay:
         ]
 
 
-def _key_item(step: ChangeStep, finding_ids: Collection[str]) -> _Item:
-    return _Item(keys=step.keys, title=step.title, lines=step.details, findings=finding_ids)
+def _key_item(step: ChangeStep, finding_ids: Collection[str]) -> _PlanItem:
+    return _PlanItem(keys=step.keys, title=step.title, lines=step.details, findings=finding_ids)
 
 
-def _repair_items(steps: Iterable[PlannedStep], render: Render | None, *, is_planned_again: bool) -> Iterator[_Item]:
-    """Yield the items of some repairs. With ``render``, their restarts are left to the user."""
+def _repair_items(
+    steps: Iterable[PlannedStep], render: Render | None, *, is_planned_again: bool
+) -> Iterator[_PlanItem]:
+    """Yield an item for each repair. One that is like the previous repair has only its title.
+
+    With ``render``, an item has the commands for the restarts that are left to the user. ``is_planned_again`` means
+    that a step of a later plan replaces each repair, and takes its number.
+    """
     previous = None
     for planned in steps:
         is_like_previous = previous is not None and is_alike(previous, planned)
         previous = planned
-        yield _Item(
+        yield _PlanItem(
             keys=keys_of(planned),
             title=step_title(planned),
             lines=() if is_like_previous else step_lines(planned),
@@ -147,14 +171,14 @@ def _repair_items(steps: Iterable[PlannedStep], render: Render | None, *, is_pla
         )
 
 
-def _restart_item(restart: PlannedRestart) -> _Item:
+def _restart_item(restart: PlannedRestart) -> _PlanItem:
     title = restart_title(restart.node, restart.operation)
     keys = restart_keys(restart.node)
-    return _Item(keys=keys, title=title, lines=restart_lines(restart), findings=restart.findings, node=restart.node)
+    return _PlanItem(keys=keys, title=title, lines=restart_lines(restart), findings=restart.findings, node=restart.node)
 
 
-def _foreseen_item(reported: ReportedFinding) -> _Item:
-    return _Item(
+def _foreseen_item(reported: ReportedFinding) -> _PlanItem:
+    return _PlanItem(
         keys=(foreseen_key(reported.id),),
         title=f"Repair {reported.code}: {reported.finding.title}",
         lines=foreseen_lines(reported),
@@ -170,7 +194,7 @@ def command_printer(cluster: Cluster, request: Request) -> Callable[[Iterable[An
 
     def render(manual_steps: Iterable[AnyStep | Command | str]) -> list[Command]:
         """Return the commands, with the gate's checks before the stops and its refusals as comments at the end."""
-        # the repair has just written the configuration, so objections to the old one do not count
+        # the repair has just written the configuration, so refusals for the old one do not count
         steps = gating.steps(_with_waits(typed(manual_steps)), {Ground.CONFIGURATION})
         commands = list(renderer.commands(steps))
         refusals = [step.refusal for step in steps if isinstance(step, OkToStop) and step.refusal]

@@ -20,12 +20,15 @@ def ineffective_remedies(rounds: Sequence[Round], final: Report) -> Iterator[tup
     """
     remaining_ids = {reported.id for reported in final.findings}
     for round_ in reversed(rounds):
-        earlier = {reported.id: reported for reported in round_.report.roots}
-        if any(_controls_nodes(earlier[gone]) for gone in earlier.keys() - remaining_ids):
+        earlier_by_id = {reported.id: reported for reported in round_.report.roots}
+        repaired_ids = earlier_by_id.keys() - remaining_ids
+        has_started_nodes = any(_controls_nodes(earlier_by_id[finding_id]) for finding_id in repaired_ids)
+        if has_started_nodes:
             return
         for reported in final.roots:
-            if reported.id in earlier and reported.finding.nodes == earlier[reported.id].finding.nodes:
-                for remedy in _repeated(earlier[reported.id], reported, round_):
+            earlier = earlier_by_id.get(reported.id)
+            if earlier is not None and reported.finding.nodes == earlier.finding.nodes:
+                for remedy in _remedies_tried_in_vain(earlier, reported, round_):
                     yield reported, remedy
 
 
@@ -34,20 +37,27 @@ def _controls_nodes(reported: ReportedFinding) -> bool:
     return remedy is not None and any(step.operation for step in remedy.procedure)
 
 
-def _repeated(before: ReportedFinding, after: ReportedFinding, round_: Round) -> Iterator[Remedy]:
+def _remedies_tried_in_vain(before: ReportedFinding, after: ReportedFinding, round_: Round) -> Iterator[Remedy]:
+    """Yield the remedies that a round has applied to a finding, and that the finding still recommends ``after`` it.
+
+    That is either a restart of the same nodes, or an action whose steps have all run without repairing the finding.
+    """
     restarts = restarts_for(after)
-    if restarts and restarts == restarts_for(before) and round_.restarted.issuperset(restarts):
-        yield from filter(None, (first_remedy(after),))
+    has_restarted_in_vain = restarts and restarts == restarts_for(before) and round_.restarted.issuperset(restarts)
+    if has_restarted_in_vain:
+        if restart_remedy := first_remedy(after):
+            yield restart_remedy
         return
     outcomes = [outcome for outcome in round_.outcomes if outcome.planned.finding == after.id]
     # a step that was refused, or that failed halfway, has not shown that its remedy is useless
     if {outcome.verdict for outcome in outcomes} != {Verdict.NOT_FIXED}:
         return
-    actions = {outcome.planned.step.action for outcome in outcomes}
-    proposed = [_identity(remedy) for remedy in proposals(before)]
+    applied_actions = {outcome.planned.step.action for outcome in outcomes}
+    proposed_before = [_identity(remedy) for remedy in proposals(before)]
     for remedy in proposals(after):
+        was_applied = (remedy.action or PROCEDURE) in applied_actions and _identity(remedy) in proposed_before
         # a remedy without steps could not be repeated by hand
-        if (remedy.action or PROCEDURE) in actions and _identity(remedy) in proposed and remedy.procedure:
+        if was_applied and remedy.procedure:
             yield remedy
 
 

@@ -1,4 +1,4 @@
-"""Rehearses the repairs that a report offers, to find those that `fix` or `join` would refuse."""
+"""Dry runs of the repairs that a report offers, to find those that `fix` or `join` would refuse."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from symphony_doctor.join.certificates import copies_from_members
 from symphony_doctor.join.directories import require_own_directories, require_usable_directories
 from symphony_doctor.model.action import RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.finding import Remedy
 from symphony_doctor.model.plan import DeclinedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.operations.shell import NodeFailed
@@ -27,61 +28,67 @@ from symphony_doctor.sources.request import Request
 from symphony_doctor.workflows.fix.restarts import restarts_for
 
 _MAX_SECONDS: Final = 30.0
-"""The time for all rehearsals. A repair that was not rehearsed keeps its offer, and `fix` examines it."""
+"""The time for all dry runs. A repair that got no dry run keeps its offer, and `fix` examines it."""
 
 
 async def find_obstacles(offered: Report, cluster: Cluster, request: Request) -> dict[str, str]:
     """Return the reasons why offered repairs cannot finish, by finding ID."""
-    search = _Search(cluster, request)
-    obstacles = {}
+    search = _RefusalSearch(cluster, request)
+    refusals = {}
     with suppress(TimeoutError):
         async with asyncio.timeout(_MAX_SECONDS):
             for reported in offered.roots:
-                rehearse = search.obstacle if reported.is_offered else search.join_obstacle
-                if reason := await rehearse(reported):
-                    obstacles[reported.id] = reason
-    return obstacles
+                find_refusal = search.fix_refusal if reported.is_offered else search.join_refusal
+                if reason := await find_refusal(reported):
+                    refusals[reported.id] = reason
+    return refusals
 
 
-class _Search:
-    """The rehearsals for one report. Findings with the same repair share one."""
+class _RefusalSearch:
+    """The dry runs for one report. Findings with the same repair share one."""
 
     def __init__(self, cluster: Cluster, request: Request) -> None:
         self._cluster = cluster
         self._actions = load_actions([BUILT_IN_ACTIONS]).actions
-        self._edits = {name for name, action in self._actions.items() if action.edits_configuration}
+        self._editing_actions = {name for name, action in self._actions.items() if action.edits_configuration}
         self._access = repair_access_of(request, RepairOptions(restart=True), cluster)
-        self._rehearsal = Rehearsal(cluster, self._access.shells)
+        self._dry_run = Rehearsal(cluster, self._access.shells)
         self._reasons: dict[tuple[tuple[Step, ...], tuple[str, ...]], str] = {}
         """by the steps and the restarted nodes of a repair"""
 
-    async def obstacle(self, reported: ReportedFinding) -> str:
-        """Return why the repair of a finding would be refused; empty if nothing shows a reason."""
+    async def fix_refusal(self, reported: ReportedFinding) -> str:
+        """Return why `fix` would refuse the repair of a finding; an empty string if the dry run shows no reason."""
         remedies = proposals(reported)
-        # only repairs of files have a rehearsal, and the two directions of a choice edit different ones
-        if any(remedy.values_of or remedy.action not in {None, *self._edits} for remedy in remedies[:1]):
+        if remedies and not self._has_dry_run(remedies[0]):
             return ""
         try:
             steps = repair_of(reported, self._cluster, self._actions, self._access, {})
             if isinstance(steps, DeclinedStep):
-                return ""
-            repair = (steps, () if steps else tuple(restarts_for(reported)))
-            if repair not in self._reasons:
-                self._reasons[repair] = await self._rehearse(*repair)
-        except Exception as error:  # noqa: BLE001 - a fault in one rehearsal must not cost the diagnosis
+                return ""  # the planner gives this reason itself
+            # a repair without steps consists of restarts
+            restarted = () if steps else tuple(restarts_for(reported))
+            if (steps, restarted) not in self._reasons:
+                self._reasons[steps, restarted] = await self._refusal_in_dry_run(steps, restarted)
+        except Exception as error:  # noqa: BLE001 - a fault in one dry run must not cost the diagnosis
             log_traceback(error)
             return ""
-        return self._reasons[repair]
+        return self._reasons[steps, restarted]
 
-    async def join_obstacle(self, reported: ReportedFinding) -> str:
+    def _has_dry_run(self, remedy: Remedy) -> bool:
+        """Tell whether a remedy repairs files, and is not one of two directions, which would edit different files."""
+        repairs_files = remedy.action is None or remedy.action in self._editing_actions
+        return repairs_files and not remedy.values_of
+
+    async def join_refusal(self, reported: ReportedFinding) -> str:
         """Return why the files of the new nodes rule out an offered `join --replace`; empty if they do not."""
         arguments = reported.join_arguments
         replaced = frozenset(value for option, value in pairwise(arguments) if option == "--replace")
+        # the directories of the nodes precede the options
         directories = list(takewhile(lambda argument: not argument.startswith("--"), arguments))
-        nodes = {node.directory: node for node in self._cluster.nodes if node.name in self._access.shells}
-        if not replaced or not nodes.keys() >= set(directories):
+        node_by_directory = {node.directory: node for node in self._cluster.nodes if node.name in self._access.shells}
+        if not replaced or not node_by_directory.keys() >= set(directories):
             return ""  # the command has a placeholder for a machine that does not exist yet
-        shells = [self._access.shells[nodes[directory].name] for directory in directories]
+        shells = [self._access.shells[node_by_directory[directory].name] for directory in directories]
         members = frozenset(node.peer_name for node in self._cluster.nodes if node.is_up) - replaced
         try:
             planned = plan_nodes(await read_nodes(shells, {}), members=members, former=replaced)
@@ -90,24 +97,28 @@ class _Search:
             await require_own_directories(planned)
             await require_usable_directories(planned)
         except NodeFailed:
-            return ""
+            return ""  # a node that cannot be read shows no reason
         except (RepairRefused, DoctorError) as error:
             return str(error)
-        except Exception as error:  # noqa: BLE001 - a fault in one rehearsal must not cost the diagnosis
+        except Exception as error:  # noqa: BLE001 - a fault in one dry run must not cost the diagnosis
             log_traceback(error)
         return ""
 
-    async def _rehearse(self, steps: tuple[Step, ...], restarted: tuple[str, ...]) -> str:
+    async def _refusal_in_dry_run(self, steps: tuple[Step, ...], restarted: tuple[str, ...]) -> str:
+        """Try the ``steps`` and the starts of the ``restarted`` nodes without any change, and return the first refusal.
+
+        Return an empty string if there is none, or if a node cannot be read.
+        """
         edited_paths = set()
         try:
             for step in steps:
-                await self._rehearsal.procedure(step)
+                await self._dry_run.procedure(step)
                 # a second edit of a file can build on the first
-                if step.action in self._edits and step["path"] not in edited_paths:
+                if step.action in self._editing_actions and step["path"] not in edited_paths:
                     edited_paths.add(step["path"])
-                    await self._rehearsal.edit(step)
+                    await self._dry_run.edit(step)
             for name in restarted:
-                await self._rehearsal.start(name)
+                await self._dry_run.start(name)
         except NodeFailed:
             return ""
         except (RepairRefused, DoctorError) as error:

@@ -66,7 +66,7 @@ def with_fix_commands(
     sample_size = _sample_size(cluster)
 
     offered_by_id = {
-        root.id: _with_failed_rehearsal(root, obstacles[root.id]) for root in report.roots if root.id in obstacles
+        root.id: _with_dry_run_refusal(root, obstacles[root.id]) for root in report.roots if root.id in obstacles
     }
     # the plans that a `fix` without --select would apply too
     default_plans: list[WholePlan] = []
@@ -74,9 +74,10 @@ def with_fix_commands(
         sample = _sample(findings, sample_size)
         whole_plan = _try_plan(planner, report, sample)
         if whole_plan is None:
-            continue
+            continue  # the planner has failed
         repaired_ids = whole_plan.repaired
-        if whole_plan.permits <= permits_of(given):
+        needs_no_new_permit = whole_plan.permits <= permits_of(given)
+        if needs_no_new_permit:
             repaired_ids = repaired_ids.difference(attempted)
         if any(reported.id in repaired_ids and _is_default_repair(reported) for reported in sample):
             default_plans.append(whole_plan)
@@ -116,9 +117,8 @@ def _selections(
     finding_counts = Counter(reported.code for reported in report.findings)
     roots = [reported for reported in report.roots if reported.code in built_in_codes and reported.finding.remedies]
     findings_by_selection: dict[str, Sequence[ReportedFinding]] = {}
-    for code, findings in by_key(
-        (reported.code, reported) for reported in roots if reported.id not in omitted_ids
-    ).items():
+    roots_by_code = by_key((reported.code, reported) for reported in roots if reported.id not in omitted_ids)
+    for code, findings in roots_by_code.items():
         choices = [reported for reported in findings if is_choice(reported)]
         for choice in choices[:max_choices]:
             yield choice.id, [choice]
@@ -205,7 +205,7 @@ def _offers(
     repaired_ids: Collection[str],
     command: tuple[str, ...],
 ) -> dict[str, ReportedFinding]:
-    """Return findings by ID: with the ``command`` if the plan repairs them, or with its reason if it declines them.
+    """Return findings by ID: with the ``command`` if the plan repairs them, or with its reason if it refuses them.
 
     The plan was made for only a ``sample`` of the ``findings``, and repairs the ``repaired_ids``. A finding outside the
     sample gets the command if the plan has a step for one of its kind: with the same check and the same actions.
@@ -246,7 +246,7 @@ def _with_command(reported: ReportedFinding, action: str | None, command: tuple[
 
 
 def _with_refusal(remedy: Remedy, declined: DeclinedStep) -> Remedy:
-    """Add the planner's reason as an obstacle to a remedy that only the doctor can apply.
+    """Add the planner's refusal to a remedy that only the doctor can apply.
 
     Such a remedy has no manual commands. Any other is returned unchanged, as is one that has the reason already.
     """
@@ -258,18 +258,21 @@ def _with_refusal(remedy: Remedy, declined: DeclinedStep) -> Remedy:
     )
 
 
-def _with_failed_rehearsal(reported: ReportedFinding, reason: str) -> ReportedFinding:
-    """Name an obstacle in the first remedy of a finding, before its manual steps, which may fail as well."""
+def _with_dry_run_refusal(reported: ReportedFinding, reason: str) -> ReportedFinding:
+    """Put the refusal of a dry run into a finding's first remedy, before its manual steps, which may fail as well."""
     first, *others = sorted(reported.finding.remedies, key=lambda remedy: not remedy.rebuilds)
     # a reason is a clause, or else the sentences that tell a person what to do
-    obstacle = Blocker(statements(reason if reason[:1].isupper() else f"The repair is not possible yet: {reason}"))
+    blocker = Blocker(statements(reason if reason[:1].isupper() else f"The repair is not possible yet: {reason}"))
     if reported.join_arguments and not first.rebuilds:
         first = replace(first, commands=(), procedure=())  # its only step is the refused command
-    return reported.with_remedies((with_blocker(first, obstacle), *others))
+    return reported.with_remedies((with_blocker(first, blocker), *others))
 
 
 def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planner) -> frozenset[Permit]:
-    """Return the permits of some plans. If their repairs can reveal or unblock others, add the permits for those."""
+    """Return the permits for the one command that repairs everything: those that the ``plans`` use.
+
+    If these repairs can unblock or reveal others, add every permit that the doctor could use in a later round.
+    """
     permits: set[Permit] = set()
     repaired_ids: set[str] = set()
     restarts: list[PlannedRestart] = []
@@ -280,7 +283,7 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
 
     unrepaired = [reported for reported in report.roots if reported.id not in repaired_ids]
     has_blocked_repair = any(_is_default_repair(reported) for reported in unrepaired)
-    # the gate can object to a restart for a moment, such as during an election
+    # the gate can refuse a restart for a moment, such as during an election
     has_blocked_restart = any(restart.obstacle for restart in restarts)
     has_node_down = any(node.is_down for node in planner.cluster.nodes)
     # a finding that counts as the symptom of a repaired one can have a second cause, which shows after the restart

@@ -28,10 +28,10 @@ def edited_node(planned: PlannedStep, actions: Mapping[str, Action]) -> str | No
 
 
 def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Plan, frozenset[str]]:
-    """Keep only the first step that rebuilds a node from its peers; drop further rebuilds and edits of that node.
+    """Return a plan that rebuilds each node at most once, and the IDs of the findings that these rebuilds cover.
 
-    The steps for the symptoms of their findings are dropped too. Also return the IDs of the
-    findings that the rebuilds cover in this way. The next diagnosis shows whether an edit is still needed.
+    A rebuild restores a node from its peers. So only the first one stays: further rebuilds and edits of that node
+    are dropped, with the steps for their symptoms. The next diagnosis shows whether an edit is still needed.
     """
     rebuild_by_node: dict[str, PlannedStep] = {}
     for planned in plan.steps:
@@ -55,7 +55,7 @@ def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Pl
 
 
 def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
-    """Decline all configuration edits of a node if one of its errors needs an edit that is refused or manual.
+    """Refuse all configuration edits of a node if one of its errors needs an edit that is refused or manual.
 
     The edits of a node take effect with one restart, so they are applied together or not at all.
     """
@@ -81,9 +81,9 @@ def _is_manual(edit: Edit) -> bool:
 
 
 def without_edits(plan: Plan, reasons: Mapping[str, str], actions: Mapping[str, Action]) -> Plan:
-    """Decline each finding that needs an edit of certain nodes, and drop the steps for its symptoms too.
+    """Refuse each finding that needs an edit of a node in ``reasons``, and drop the steps for its symptoms too.
 
-    ``reasons`` has the reason for each of these nodes.
+    ``reasons`` has the reason for the refusal, by node name.
     """
     declined: dict[str, DeclinedStep] = {}
     for planned in plan.steps:
@@ -97,7 +97,7 @@ def without_edits(plan: Plan, reasons: Mapping[str, str], actions: Mapping[str, 
 def partial_edits(outcomes: Sequence[Outcome], actions: Mapping[str, Action]) -> list[Outcome]:
     """Return the edits that were made although another edit of the same node or finding was not.
 
-    Only the edits for root causes count.
+    Such edits work only together, so the caller undoes them. Only the edits for root causes count.
     """
     edits = [outcome for outcome in outcomes if edited_node(outcome.planned, actions) and outcome.planned.cause is None]
     not_applied = [edit.planned for edit in edits if edit.verdict in _NOT_APPLIED]

@@ -74,7 +74,7 @@ class WholePlan(Struct, frozen=True):
     def has_work(self) -> bool:
         """Tell whether the plan has a step, a signing key to add, or a restart that the doctor has a command for.
 
-        A restart with an obstacle counts too, because its safety is judged again when it is due.
+        A restart that the gate refuses counts too, because its safety is judged again when it is due.
         """
         return bool(self.plan.steps or self.key or self.controls_nodes)
 
@@ -190,7 +190,7 @@ class Planner:
 
         1. Nodes must be repaired, and no planned start brings the key: plan only the repairs of these nodes.
         2. The key can be added: plan everything, with the key.
-        3. The key is refused: plan the repairs that work without it, and decline the others.
+        3. The key is refused: plan the repairs that work without it, and refuse the others.
 
         ``name`` becomes the id of the plan. ``restarting`` are the findings that may cause a restart. ``tried`` are
         pairs of a finding ID and an action or a restarted node, which must not be repeated.
@@ -392,8 +392,8 @@ class Planner:
         for restart in restarts:
             node = self.cluster.node(restart.node)
             if not restart.obstacle or node is None or node.is_down:
-                continue
-            grounds = {objection.ground for objection in self._gate.objections((node.name,), Operation.RESTART)}
+                continue  # only the refused restarts of running nodes count
+            grounds = {refusal.ground for refusal in self._gate.objections((node.name,), Operation.RESTART)}
             if Ground.QUORUM in grounds:
                 reasons[node.name] = f"{node.name} must restart for it, which is not possible now. {restart.obstacle}"
         return reasons
@@ -426,10 +426,10 @@ class Planner:
         # true once a step or an earlier restart stops or starts a node, which outdates the present snapshot
         follows_other_node = any(planned.step.stops and not planned.step.waits for planned in steps)
         for name in self._in_restart_order(names, operation_by_node, renamed_nodes(steps)):
-            # the kinds of objections of the safety gate that do not count against this restart
+            # the kinds of refusals of the safety gate that do not count against this restart
             waived: set[Ground] = set()
             if name in edited_nodes:
-                # these objections concern the files that the steps replace
+                # these refusals concern the files that the steps replace
                 waived.update({*COMING_BACK, Ground.NEXT_START, Ground.EDIT})
             if follows_other_node:
                 # the gate decides again right before each stop, when the earlier nodes are back
@@ -483,8 +483,9 @@ class Planner:
     ) -> PlannedRestart:
         """Plan the start or the restart of a node, with its costs, and with the permits that the safety gate demands.
 
-        The first objection of the gate that no permit covers, and whose ground is not ``waived``, becomes the obstacle.
-        The command is empty if the doctor cannot control the node.
+        Each refusal of the gate is lifted by one of the ``permits``, becomes a loss that the user can confirm, or is
+        ``waived``. The first one that remains is the reason why the restart is not possible. The command is empty if
+        the doctor cannot control the node.
         """
         gets_key = Permit.SYSTEM_KEY in permits and operation is Operation.RESTART and self._can_add_system_key
         may_pause = Permit.ALLOW_PAUSE in permits
@@ -492,26 +493,27 @@ class Planner:
         costs = []
         losses: tuple[str, ...] = ()
         losses_unless_resumed: tuple[str, ...] = ()
-        obstacles = []
-        for objection in self._gate.objections((name,), operation):
-            if gets_key and objection.ground is Ground.UNKNOWN:
+        remaining_refusals = []
+        for refusal in self._gate.objections((name,), operation):
+            if gets_key and refusal.ground is Ground.UNKNOWN:
                 # the gate lacks evidence, which a login to the system account will provide
                 used_permits.add(Permit.SYSTEM_KEY)
-            elif may_pause and Consent(pauses=True).covers(objection, self._gate.stopping((name,))):
+            elif may_pause and Consent(pauses=True).covers(refusal, self._gate.stopping((name,))):
                 used_permits.add(Permit.ALLOW_PAUSE)
-                costs.append(replace(objection, advice="").sentence)
-            elif objection.ground is Ground.MEMORY and name in self._gate.stopping((name,)).down:
-                losses_unless_resumed = objection.items
-            elif objection.ground is Ground.MEMORY and self._gate.stopping((name,)).loses_only_positions:
-                losses = objection.items
-            elif objection.ground not in waived:
-                obstacles.append(objection.sentence)
+                costs.append(replace(refusal, advice="").sentence)
+            elif refusal.ground is Ground.MEMORY and name in self._gate.stopping((name,)).down:
+                # a server that hangs keeps its memory if it can be resumed
+                losses_unless_resumed = refusal.items
+            elif refusal.ground is Ground.MEMORY and self._gate.stopping((name,)).loses_only_positions:
+                losses = refusal.items
+            elif refusal.ground not in waived:
+                remaining_refusals.append(refusal.sentence)
 
         command = ""
         if name in self._shells:
             command = "; ".join(self._shells[name].control_commands(operation))
-        if obstacles:
-            return PlannedRestart(name, command, obstacle=obstacles[0])
+        if remaining_refusals:
+            return PlannedRestart(name, command, obstacle=remaining_refusals[0])
         if not command:
             return PlannedRestart(name, command)
         return PlannedRestart(

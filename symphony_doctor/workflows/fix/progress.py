@@ -68,7 +68,11 @@ class Progress(Struct):
         self.transient_symptom_ids = transient_ids - root_ids
 
     def note_planned(self, whole_plan: WholePlan, asked_ids: set[str]) -> None:
-        """Remember a plan without work, because the same command would end in the same way."""
+        """Remember whether a plan has work.
+
+        If it has none and nothing has changed, note the ``asked_ids`` as refused: the same command would end in the
+        same way.
+        """
         self.had_work |= whole_plan.has_work
         self.refused_ids = set() if whole_plan.has_work or self.has_changed else asked_ids
 
@@ -135,8 +139,8 @@ class Progress(Struct):
 
     def has_settled(self, report: Report) -> bool:
         """Tell whether the wait after this repair can end, because a report has no errors that may be transient."""
-        lasting_ids = self.seen_ids - self._lingering_symptom_ids(report)
-        return has_settled(report, lasting_ids, is_electing=self.has_restarted)
+        persistent_ids = self.seen_ids - self._lingering_symptom_ids(report)
+        return has_settled(report, persistent_ids, is_electing=self.has_restarted)
 
     def _lingering_symptom_ids(self, report: Report) -> set[str]:
         """Return the transient symptoms whose cause is gone, if they can concern a node that this repair has started.
@@ -172,8 +176,8 @@ def has_settled(report: Report, earlier_ids: Collection[str], *, is_electing: bo
 def _needs_new_plan(outcome: Outcome, report: Report) -> bool:
     """Tell whether the finding of a step may need the same action again, with other parameters.
 
-    That holds for a step that was refused as outdated. For the rebuild of a node, it holds after any refusal, or if the
-    finding remains and concerns further nodes.
+    That holds for a step that was refused because the cluster has changed. For the rebuild of a node, it holds after
+    any refusal, or if the finding remains and concerns further nodes.
     """
     if not outcome.planned.step.rebuilds:
         return outcome.is_outdated

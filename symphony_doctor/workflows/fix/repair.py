@@ -97,17 +97,23 @@ async def diagnose_and_repair(
 async def _with_next_remedies(
     session: ChangeSession, progress: Progress, report: Report, chosen: Sequence[Check]
 ) -> Report:
-    """Write the remedies that did not help to the journal, and return a report that has the next ones."""
-    texts = {}
+    """Write the remedies that did not help to the journal, and return a new report, which has the next remedies.
+
+    A finding whose remedy has changed in this way no longer counts as attempted, so that it gets a command again. If
+    all remedies have helped, return the same report.
+    """
+    former_remedy_texts = {}
     for reported, remedy in ineffective_remedies(progress.rounds, report):
         record_ineffective(session.journal, reported.id, remedy.title, attempt_key(reported, remedy, session.cluster))
-        texts[reported.id] = reported.finding.remedies[0].text
-    if not texts:
+        former_remedy_texts[reported.id] = reported.finding.remedies[0].text
+    if not former_remedy_texts:
         return report
     report, _ = await session.diagnose(chosen, 0.0)
     for reported in report.roots:
-        if reported.id in texts and all(remedy.text != texts[reported.id] for remedy in reported.finding.remedies):
-            progress.attempted_ids.discard(reported.id)  # so that its next remedy gets a command
+        if reported.id in former_remedy_texts:
+            remedy_texts = [remedy.text for remedy in reported.finding.remedies]
+            if former_remedy_texts[reported.id] not in remedy_texts:
+                progress.attempted_ids.discard(reported.id)
     return report
 
 
@@ -210,14 +216,19 @@ class Repair:
     async def _apply(
         self, report: Report, whole_plan: WholePlan, access: RepairAccess, unchosen: Collection[str]
     ) -> bool:
-        """Take the locks, and let the runner execute a confirmed plan. Return true if another round may repair more."""
+        """Lock the nodes, and execute a confirmed plan with its restarts. Return true if another round may repair more.
+
+        The steps that wait for the system account are left to a later round. ``unchosen`` are the codes of the
+        checks that the user has not selected; their findings cause no restart.
+        """
         session = self._session
         progress = self.progress
         key = whole_plan.key
         # after a restart just for the key, everything is planned again with the evidence of the system account
         is_key_only = key is not None and key.is_extra
         steps = () if is_key_only else whole_plan.plan.steps
-        plan = replace(whole_plan.plan, steps=tuple(step for step in steps if step.id not in whole_plan.waiting))
+        ready_steps = tuple(step for step in steps if step.id not in whole_plan.waiting)
+        plan = replace(whole_plan.plan, steps=ready_steps)
         ignored = {*unchosen, *session.options.unselected_findings(session.report)}
         restarts = Restarts(session, progress.confirmed_restarts, progress.tried, ignored)
         if key is not None:
@@ -231,14 +242,16 @@ class Repair:
                 await self._runner.verify_service(change)
             except PlanFailed as failure:
                 failure.raise_if_input_is_wrong(session.dialogue.tell)
-                if failure.way_back.is_complete or is_key_only or isinstance(failure.cause, Outdated):
+                has_cluster_changed = isinstance(failure.cause, Outdated)
+                is_rolled_back = failure.way_back.is_complete
+                if is_rolled_back or is_key_only or has_cluster_changed:
                     raise
                 # the next diagnosis can show why a node stays down, and the next round can repair that
                 session.dialogue.tell("\n".join((str(failure.cause), *failure.way_back.lines)))
             finally:
                 progress.note_round(report, repairs.outcomes, restarts.restarted)
         if any(outcome.differences for outcome in repairs.outcomes):
-            return False
+            return False  # the data of a stream differs after its repair
         may_continue = progress.may_restart or session.dialogue.can_ask
         has_changed = bool(repairs.outcomes or restarts.restarted)
         # a liveness probe can restart a node first, so that the steps behind its restart no longer have to wait
@@ -246,13 +259,17 @@ class Repair:
         return is_key_only or (may_continue and (has_changed or is_unblocked))
 
     def _steps(self, key: KeyPlan | None, repairs: Repairs, restarts: Restarts) -> Iterator[ChangeStep]:
-        """Yield the steps of a round: the access, the repairs, and the restarts that these leave necessary."""
+        """Yield the steps of a round: the signing key for the system account, the repairs, and then the restarts.
+
+        The runner executes each step before it asks for the next, so the restarts follow from the outcomes of the
+        repairs. If the doctor may not restart nodes, print the commands for the user instead.
+        """
         session = self._session
         progress = self.progress
         first_key_steps, last_key_steps = key_steps(key, session)
         yield from first_key_steps
         if key is not None and key.is_extra:
-            return
+            return  # a node restarts just for the key, and the next round plans the repairs again
 
         cluster_before = session.cluster
         yield from repairs.steps()
@@ -308,13 +325,14 @@ class Repair:
         """End the list of steps after the last ``report``, and print the command that undoes them."""
         session = self._session
         self._display.close(report, self.progress.nodes_awaiting_restart(session.cluster))
-        made = (outcome.planned.step for outcome in self.outcomes if outcome.verdict.is_made)
-        if any(can_be_undone(step, self.actions[step.action]) for step in made):
+        applied_steps = (outcome.planned.step for outcome in self.outcomes if outcome.verdict.is_made)
+        if any(can_be_undone(step, self.actions[step.action]) for step in applied_steps):
             session.dialogue.tell(f"To undo: {doctor_line('fix undo', self._plan_id)}")
 
     async def _plan(self, planner: Planner, report: Report, unchosen: Collection[str]) -> WholePlan:
         """Plan the repairs for a report, with a diff of each file that they rebuild.
 
+        A person at a terminal is asked about the repairs that are a choice, and each no leads to a new plan.
         ``unchosen`` are the codes of the checks that the user has not selected.
         """
         session = self._session

@@ -171,17 +171,19 @@ class Restarts:
         return bool(names) and not self._still_due((), names)
 
     def steps(self, outcomes: Sequence[Outcome]) -> Iterator[ChangeStep]:
-        """Yield a step for each node that the newest diagnosis shows to need one, or whose files ``outcomes`` changed.
+        """Yield a step for each confirmed start or restart that is still needed.
 
-        The diagnosis after each node chooses the next one, which may no longer need its restart.
+        A node needs one if the newest diagnosis demands it, or if the ``outcomes`` have changed its files. An
+        attempt to resume the servers that hang comes first. The diagnosis after each step chooses the next node,
+        which may no longer need its restart. The user is asked to restart the nodes that the doctor cannot control.
         """
         session = self._session
-        wanted = due(session.report, outcomes, self._failed_restarts, self._ignored)
-        if wanted and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
+        due_nodes = due(session.report, outcomes, self._failed_restarts, self._ignored)
+        if due_nodes and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
             raise RestartFailed(warning)
-        _report_manual_restarts(session, [name for name in wanted if name not in session.shells])
+        _report_manual_restarts(session, [name for name in due_nodes if name not in session.shells])
         confirmed_names = {restart.node for restart in self.confirmed if restart.command}
-        pending = [name for name in wanted if name in session.shells and name in confirmed_names]
+        pending = [name for name in due_nodes if name in session.shells and name in confirmed_names]
         if hung := _worth_resuming(session.cluster, pending):
             yield ResumeServers(hung, self)
         while operations := self._still_due(outcomes, pending):
@@ -205,7 +207,11 @@ class Restarts:
 
 
 def _worth_resuming(cluster: Cluster, names: Collection[str]) -> list[str]:
-    """Return the servers that hang, unless their memory is not needed: a resumed one reports timeouts for minutes."""
+    """Return the named servers that hang, if they should be resumed instead of restarted.
+
+    A resumed server reports timeouts for minutes. So the list is empty if the cluster has a quorum without these
+    servers, and their restart loses nothing.
+    """
     hung = [node.name for node in cluster.nodes if node.name in names and hangs(node)]
     if Gate(cluster).has_quorum and not lost_with(cluster, Operation.RESTART, hung):
         return []
@@ -254,18 +260,22 @@ class RestartForRepair(ChangeStep):
         return restart_keys(self.where)
 
     async def apply(self, change: Change) -> Sequence[StepResult] | None:
-        """Start or restart the node, and wait until it is healthy. Raises ``RestartFailed``."""
+        """Start or restart the node, and wait until it is healthy. Raises ``RestartFailed``.
+
+        Return ``None`` after success. Return a result "left out" if the node has lost its data and could outvote
+        stopped peers, if the user does not confirm a loss, or if the gate refuses.
+        """
         session = change.session
         name = self.where
         if name in nodes_without_data(session.cluster):
             if stopped_peers := peers_to_start_first(session.cluster, node_of(session.cluster, name)):
                 return self.result(Verdict.LEFT_OUT, f"it has no data, and could outvote {listing(stopped_peers)}")
             await self._wait_for_elections(session)
-        consent = _consent(session, name, self._operation, self._restarts.confirmed)
-        if consent is None:
+        accepted_risks = _accepted_risks(session, name, self._operation, self._restarts.confirmed)
+        if accepted_risks is None:
             return self.result(Verdict.LEFT_OUT)
 
-        restarter = Restarter(change, consent)
+        restarter = Restarter(change, accepted_risks)
         was_down = _revives(session.cluster, name, self._operation)
         try:
             before = await restarter.control(session.shells[name], self._operation)
@@ -304,10 +314,13 @@ def _confirms_loss(session: ChangeSession, name: str, losses: list[str]) -> bool
     return False
 
 
-def _consent(
+def _accepted_risks(
     session: ChangeSession, name: str, operation: Operation, confirmed: Collection[PlannedRestart]
 ) -> Consent | None:
-    """Return the pauses and losses that the user accepts for a node; ``None`` if a server that hangs must stay."""
+    """Return the pauses and losses that the user accepts for the restart of a node.
+
+    Return ``None`` if its server hangs, and the user does not confirm the loss of its memory.
+    """
     losses = _memory_of_hung_server(session.cluster, name, operation)
     if losses and not _confirms_loss(session, name, losses):
         return None

@@ -52,7 +52,8 @@ async def report_result(
 ) -> Repaired:
     """Print the problems that remain after a repair, and return its result.
 
-    ``report`` is the last one of the ``chosen`` checks. If more checks are ``shown``, the cluster is diagnosed again.
+    ``report`` is the last one of the ``chosen`` checks. ``shown`` are the checks of the report that the caller prints
+    afterwards, or empty if it prints none. If these are more than the chosen ones, the cluster is diagnosed again.
     """
     report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
@@ -61,27 +62,29 @@ async def report_result(
         if not progress.had_work and not needs_options:
             # only a person can repair what is left, and `fix` may be the first command that has read all nodes
             return Repaired(report, shown=report, has_failed=has_failed)
+        # the plan has shown the findings, so the next command is enough
         if report.timeouts:
             session.dialogue.tell(f"{timeout_words(report)}, so the diagnosis is incomplete.")
         _print_next_command(session, report, chosen)
         return Repaired(report, shown=None, has_failed=has_failed)
 
     shown_report = report
+    hides_some_checks = not shown and len(chosen) < len(session.checks)
     if len(shown) > len(chosen):
-        shown_report = await _with_next_commands(
-            await _settled_report(session, progress, shown), session, progress, actions
-        )
+        wider_report = await _settled_report(session, progress, shown)
+        shown_report = await _with_next_commands(wider_report, session, progress, actions)
         if report.is_healthy and not shown_report.is_healthy:
             session.dialogue.tell("The selected checks pass, and decide the exit status. The whole cluster:")
-    elif not shown and len(chosen) < len(session.checks) and progress.has_changed and progress.may_restart:
-        await _tell_unselected_errors(session, progress, actions, chosen)
+    elif hides_some_checks and progress.has_changed and progress.may_restart:
+        # the start of a node can cause errors that no selected check finds
+        await _print_unselected_errors(session, progress, actions, chosen)
     if progress.outcomes or progress.may_restart:
         session.dialogue.tell(left_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
     return Repaired(report, shown=shown_report, has_failed=has_failed)
 
 
 async def _settled_report(session: ChangeSession, progress: Progress, checks: Sequence[Check]) -> Report:
-    """Return the lasting findings of some checks, once new errors have had the time to pass."""
+    """Return the persistent findings of some checks, once new errors have had the time to pass."""
     await session.wait_for(progress.has_settled, SETTLE_SECONDS, checks)
     if not session.report.is_healthy:
         # with a wait, findings count only if they last
@@ -89,16 +92,15 @@ async def _settled_report(session: ChangeSession, progress: Progress, checks: Se
     return session.report
 
 
-async def _tell_unselected_errors(
+async def _print_unselected_errors(
     session: ChangeSession, progress: Progress, actions: Mapping[str, Action], chosen: Sequence[Check]
 ) -> None:
     """Print the new errors that a report of the ``chosen`` checks omits, and the next command.
 
     The start of a node can cause them after its step was verified, such as a replica that drops messages.
     """
-    report = await _with_next_commands(
-        await _settled_report(session, progress, session.checks), session, progress, actions
-    )
+    report = await _settled_report(session, progress, session.checks)
+    report = await _with_next_commands(report, session, progress, actions)
     chosen_codes = {check.code for check in chosen}
     errors = []
     for reported in report.roots:

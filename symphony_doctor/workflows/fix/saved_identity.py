@@ -28,16 +28,17 @@ class SavedIdentities:
         """by the folder of a backup, its decrypted files or the reason why it cannot be opened"""
 
     async def files(self, directory: str, system_account: str, node: str) -> Mapping[str, bytes]:
-        """Return nats.config and symphony.config, by name, from the newest backup in which they have an identity.
+        """Return nats.config and symphony.config, by name, from the newest backup with the identity of a cluster.
 
-        A backup of the right cluster can have been saved after the files were replaced. The files of ``node`` are
-        preferred to those of another node. Raises ``DoctorError``.
+        The cluster is that of ``system_account``. The content of the files is checked too, because a backup of the
+        right cluster can have been saved after they were replaced. The files of ``node`` are preferred to those of
+        another node. Raises ``DoctorError`` if no backup has such files.
         """
         failures = []
         for listed in list_backups(Path(directory)):
             backup = listed.backup
             if backup is None or backup.manifest.identity is None or backup.manifest.system_account != system_account:
-                continue
+                continue  # it is unreadable, has no configuration files, or is of another cluster
             contents = await self._open(backup, backup.manifest.identity)
             if isinstance(contents, DoctorError):
                 failures.append(contents)  # an older backup can have another passphrase
@@ -68,7 +69,11 @@ class SavedIdentities:
 
 
 def _have_identity(files: Mapping[str, bytes], system_account: str) -> bool:
-    """Tell whether a nats.config has a system account, and the symphony.config beside it belongs to that cluster."""
+    """Tell whether a nats.config and a symphony.config both belong to the cluster with this system account.
+
+    The symphony.config does if its JWTs name only that system account. If they name none, it must have the key of an
+    account that the nats.config preloads. Files that cannot be parsed belong to no cluster.
+    """
     try:
         nats = settings_of(files[NATS].decode())
         symphony = symphony_config.parse(files[SYMPHONY], SYMPHONY, lambda _: "")

@@ -37,9 +37,9 @@ def plan_selected(
     its cause is not selected, it needs a decision, or it has changed since the saved report of ``--report``.
     """
     options = session.options
-    outdated: tuple[DeclinedStep, ...] = ()
+    changed_since_saved: tuple[DeclinedStep, ...] = ()
     if options.saved is not None:
-        report, outdated = limit_to_saved(report, read_saved(options.saved))
+        report, changed_since_saved = limit_to_saved(report, read_saved(options.saved))
     report, open_choices = _select_findings(session, report, progress)
 
     # the session's report has all checks, so it also knows the causes that are not selected
@@ -66,22 +66,27 @@ def plan_selected(
     unanswered = [choice for choice in open_choices if choice.id not in progress.decisions]
     open_problems = [choice for choice in unanswered if choice.severity > Severity.INFO and choice.cause is None]
     whole_plan = decline_findings(whole_plan, open_problems, options.why_not_chosen)
-    return whole_plan.with_declined([*whole_plan.plan.declined, *outdated])
+    return whole_plan.with_declined([*whole_plan.plan.declined, *changed_since_saved])
 
 
 def _with_foreseen(whole_plan: WholePlan, report: Report) -> WholePlan:
-    """Return a plan that foresees the declined repairs whose obstacle is a finding that it repairs."""
-    removed_obstacles: set[tuple[str, str]] = set()
+    """Return a plan in which refused repairs count as foreseen, if the plan removes the cause of their refusal.
+
+    A later round can make these repairs, so they are no longer listed as refused.
+    """
     repaired_ids = whole_plan.repaired
+    # pairs of a check code and a node, as in the causes of a refusal
+    removed_causes: set[tuple[str, str]] = set()
     for reported in report.findings:
         if reported.id in repaired_ids:
             # an empty name stands for any node
-            removed_obstacles.update((reported.code, name) for name in ("", *reported.finding.nodes))
-    declined = whole_plan.plan.declined
-    later_ids = {refusal.finding for refusal in declined if not removed_obstacles.isdisjoint(refusal.causes)}
-    later = [reported for reported in report.roots if reported.id in later_ids - repaired_ids]
-    whole_plan = replace(whole_plan, foreseen=(*whole_plan.foreseen, *later))
-    return whole_plan.with_declined(refusal for refusal in declined if refusal.finding not in later_ids - repaired_ids)
+            removed_causes.update((reported.code, name) for name in ("", *reported.finding.nodes))
+    refusals = whole_plan.plan.declined
+    unblocked_ids = {refusal.finding for refusal in refusals if not removed_causes.isdisjoint(refusal.causes)}
+    foreseen_ids = unblocked_ids - repaired_ids
+    foreseen = [reported for reported in report.roots if reported.id in foreseen_ids]
+    whole_plan = replace(whole_plan, foreseen=(*whole_plan.foreseen, *foreseen))
+    return whole_plan.with_declined(refusal for refusal in refusals if refusal.finding not in foreseen_ids)
 
 
 def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
@@ -90,12 +95,15 @@ def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, pro
     That holds for a warning that the confirmed plan does not have, unless it is on a node whose files the plan has
     changed, or new on a node that the plan has started.
     """
-    if not (progress.has_changed and session.dialogue.can_ask) or reported.severity >= Severity.ERROR:
+    would_interrupt = progress.has_changed and session.dialogue.can_ask
+    if not would_interrupt or reported.severity >= Severity.ERROR:
         return False
-    if reported.id in progress.confirmed_ids or reported.cause is not None or session.options.chooses(reported):
+    is_symptom = reported.cause is not None
+    if reported.id in progress.confirmed_ids or is_symptom or session.options.chooses(reported):
         return False
-    made_steps = (outcome.planned for outcome in progress.outcomes if outcome.verdict.is_made)
-    if not edited_nodes(made_steps).isdisjoint(reported.finding.nodes):
+    applied_steps = (outcome.planned for outcome in progress.outcomes if outcome.verdict.is_made)
+    is_on_edited_node = not edited_nodes(applied_steps).isdisjoint(reported.finding.nodes)
+    if is_on_edited_node:
         return False
     is_new = reported.id not in progress.first_ids
     is_on_other_nodes = bool(reported.finding.nodes) and progress.started_nodes.isdisjoint(reported.finding.nodes)
@@ -106,7 +114,7 @@ def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool
     """Tell whether a node that this command has started lacks messages, and has no additional ones.
 
     A server that starts empty can drop the messages of an interest stream, and could then lead without them. So the
-    consent to its start covers the refill of that replica.
+    confirmation of its start covers the refill of that replica.
     """
     finding = reported.finding
     # JS003 has the same repair, but its replica may still catch up
@@ -134,16 +142,22 @@ def _select_findings(
 
 
 def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress: Progress, *, has_errors: bool) -> bool:
-    """Tell whether a repair needs a decision that neither the options nor a yes to the plan can make.
+    """Tell whether a finding stays out of the plan, because its repair is a choice that the user has not made.
 
-    A yes counts only from a person at a terminal, and only for a warning or worse. If the report ``has_errors``, that
-    person is not asked about a warning.
+    The options can make the choice. So can a person at a terminal, who is asked about the choices in the plan, but
+    only for a warning or worse. If the report ``has_errors``, or after a change, that person is not asked about a
+    warning.
     """
-    if progress.decisions.get(reported.id) is False:
+    was_declined = progress.decisions.get(reported.id) is False
+    if was_declined:
         return True
-    if session.options.chooses(reported) or not is_choice(reported) or _is_short_after_start(reported, progress):
+    needs_no_decision = (
+        session.options.chooses(reported) or not is_choice(reported) or _is_short_after_start(reported, progress)
+    )
+    if needs_no_decision:
         return False
-    if not session.dialogue.can_ask or reported.severity <= Severity.INFO:
+    may_ask = session.dialogue.can_ask and reported.severity > Severity.INFO
+    if not may_ask:
         return True
     is_undecided_warning = reported.severity < Severity.ERROR and reported.id not in progress.decisions
     if is_undecided_warning and (has_errors or progress.has_changed):
@@ -157,7 +171,7 @@ def _decline_for_permits(
 ) -> WholePlan:
     """Name the missing options as the reason for those findings that a ``trial_plan`` with all permits repairs.
 
-    A finding that is declined already keeps its reason, unless ``--system-key`` is among the missing options.
+    A finding that is refused already keeps its reason, unless ``--system-key`` is among the missing options.
     """
     missing_permits = trial_plan.permits - granted
     if not missing_permits:
@@ -172,7 +186,7 @@ def _decline_for_permits(
 def _decline_symptom_restarts(
     whole_plan: WholePlan, findings: Iterable[ReportedFinding], causes: Mapping[str, str]
 ) -> WholePlan:
-    """Decline the findings that call for a restart but are only symptoms. ``causes`` maps their IDs to their causes."""
+    """Refuse the findings that call for a restart but are only symptoms. ``causes`` maps their IDs to their causes."""
     for reported in findings:
         if reported.id in causes and restarts_for(reported):
             # the ID of a finding begins with the code of its check

@@ -107,7 +107,7 @@ class Repairs:
         async with self.access_to(steps):
             for past in sorted(past_steps, key=lambda past: past.position, reverse=True):
                 if past.before is None:
-                    continue
+                    continue  # the journal has no former state to restore
                 try:
                     (undone,) = await self.executor.undo([(past.last, past.before)])
                 except RepairRefused as error:

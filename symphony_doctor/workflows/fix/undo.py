@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain, groupby
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -35,6 +36,13 @@ from symphony_doctor.workflows.backup import keys as backup_keys
 from symphony_doctor.workflows.check_selection import load_checks, providers
 from symphony_doctor.workflows.fix.steps import all_actions, executor_of
 from symphony_doctor.workflows.sessions import with_absolute_paths
+
+
+class _UndoEntries(NamedTuple):
+    """The newest journal entry of a step, and the one with the state that the step has replaced."""
+
+    last: JournalEntry
+    before: JournalEntry
 
 
 async def undo(
@@ -88,9 +96,9 @@ def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[s
     # a single step without an undo is kept, so that the attempt fails with the reason
     if len(steps) <= 1:
         return steps
-    staying = [past.last for past in steps if past.last.action in irreversible]
+    irreversible_entries = [past.last for past in steps if past.last.action in irreversible]
     session.dialogue.show(
-        f"{entry.step} stays, {entry.title}: {actions[entry.action].why_no_undo}" for entry in staying
+        f"{entry.step} stays, {entry.title}: {actions[entry.action].why_no_undo}" for entry in irreversible_entries
     )
     return [past for past in steps if past.last.action not in irreversible]
 
@@ -106,7 +114,10 @@ def _confirm(dialogue: Dialogue, steps: Sequence[PastStep]) -> None:
         description = f"{len(steps)} steps of plan {plan_of(newest.step)}"
         for past in steps:
             dialogue.warn(f"{past.last.step} {past.last.title}")
-    if stopped := sorted(set(chain.from_iterable(map(_left_stopped, steps)))):
+    stopped_nodes: set[str] = set()
+    for past in steps:
+        stopped_nodes.update(_left_stopped(past))
+    if stopped := sorted(stopped_nodes):
         dialogue.warn(f"Afterwards, {join_names(stopped)} will be stopped. The former files do not allow a safe start.")
     if not dialogue.can_ask:
         raise NotDoneError(f"not a terminal; use --yes to undo {description}")
@@ -143,35 +154,58 @@ def _blocks_earlier_steps(past: PastStep) -> bool:
 async def _undo_group(
     steps: Sequence[PastStep], session: ChangeSession, request_of: Callable[[], Request], actions: Mapping[str, Action]
 ) -> list[Undone]:
-    """Undo one step, or several that scaled streams of one account. Read the cluster unless only files are restored.
+    """Undo one step, or several that scaled streams of one account, and return the result of each.
 
-    ``request_of`` finds out how to reach the cluster.
+    Files are restored from the journal alone. Any other undo needs the cluster, and ``request_of`` finds out how to
+    reach it. Raises ``RepairRefused`` if the journal lacks the former state.
     """
-    entries = [(past.last, past.before) for past in steps if past.before is not None]
+    entries = [_UndoEntries(past.last, past.before) for past in steps if past.before is not None]
     if len(entries) < len(steps):
         raise RepairRefused("the journal has no copy of the old content")
-    last, began = entries[0]
-    local_folders = folders_of(began)
-    remote_folders = remote_folders_of(began)
-    if local_folders or remote_folders:
-        # the journal is enough to restore files, so no server is asked
-        environment = session.request.environment
-        shells = {folder.place: shell_of(folder.place, folder, environment, "") for folder in remote_folders}
-        access = RepairAccess(given={}, directories={str(folder): folder for folder in local_folders}, remote=shells)
-        try:
-            async with session.change("", nodes=[*local_folders, *shells.values()]) as change:
-                return await executor_of(change, access, actions).undo(entries)
-        except (UsageError, NodeFailed) as error:
-            # a host that cannot be locked fails only its step, so that the caller names all that are left
-            raise RepairRefused(str(error)) from None
+    former_state = entries[0].before
+    restores_files = folders_of(former_state) or remote_folders_of(former_state)
+    if restores_files:
+        return await _restore_files(entries, session, actions)
+    return await _undo_in_cluster(entries, session, request_of, actions)
 
+
+async def _restore_files(
+    entries: Sequence[_UndoEntries], session: ChangeSession, actions: Mapping[str, Action]
+) -> list[Undone]:
+    """Undo a change of files, under the locks of the folders that the journal names. No server is asked."""
+    former_state = entries[0].before
+    local_folders = folders_of(former_state)
+    environment = session.request.environment
+    shells = {
+        folder.place: shell_of(folder.place, folder, environment, "") for folder in remote_folders_of(former_state)
+    }
+    access = RepairAccess(given={}, directories={str(folder): folder for folder in local_folders}, remote=shells)
+    try:
+        async with session.change("", nodes=[*local_folders, *shells.values()]) as change:
+            return await executor_of(change, access, actions).undo(entries)
+    except (UsageError, NodeFailed) as error:
+        # a host that cannot be locked fails only its step, so that the caller names all that are left
+        raise RepairRefused(str(error)) from None
+
+
+async def _undo_in_cluster(
+    entries: Sequence[_UndoEntries],
+    session: ChangeSession,
+    request_of: Callable[[], Request],
+    actions: Mapping[str, Action],
+) -> list[Undone]:
+    """Read the cluster that ``request_of`` finds, and undo steps that need its servers."""
     # in a thread, because ``request_of`` may search for other hosts with a separate event loop
     request = await asyncio.to_thread(request_of)
     session = session.at(with_absolute_paths(request), checks=load_checks(None, request.judging).checks)
     await session.observe()
+    entry = entries[0].last
+    # these steps have no ``Action`` that the executor could undo
+    is_key_step = entry.action in {key_writing.ACTION, lasting_keys.ACTION, system_key.ACTION}
     async with session.change("", nodes=()) as change:
-        if last.action in {key_writing.ACTION, lasting_keys.ACTION, system_key.ACTION}:
-            return [Undone(last.step, await _undo_key_step(last, session))]
+        if is_key_step:
+            message = await _undo_key_step(entry, session)
+            return [Undone(entry.step, message)]
         return await executor_of(change, session.access, actions).undo(entries)
 
 
