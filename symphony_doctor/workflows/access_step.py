@@ -1,4 +1,4 @@
-"""Gets missing access as the first step of a command. A terminal asks for consent; a script needs options."""
+"""Gets missing access as the first step of a command. A terminal asks for confirmation; a script needs options."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ from symphony_doctor.safety.gate import Gate
 from symphony_doctor.workflows.next_command import has_other_hosts
 
 _NEVER_PROPOSED: Final = frozenset({"--ssh", "--sudo", "--lasting-keys"})
-"""Options that must be typed in a terminal too. A question replaces the others, which only give consent."""
+"""Options that must be typed in a terminal too. A question replaces the others, which are only permits."""
 
 
 def offer(session: ChangeSession, options: Iterable[str], without: str = "", purpose: str = "continue") -> str:
     """Return two lines that offer the typed command with more ``options``, and ``without`` one argument.
 
-    In a terminal, options that only give consent are omitted. Elsewhere ``--yes`` is added, except to a dry run.
+    In a terminal, options that are only permits are omitted. Elsewhere ``--yes`` is added, except to a dry run.
     """
     arguments = [argument for argument in session.options.typed if argument != without]
     if session.dialogue.can_ask:
@@ -64,13 +64,20 @@ def ssh_option(session: ChangeSession) -> list[str]:
 
 
 def advice_without_ssh(session: ChangeSession) -> str:
-    """Return why ``--ssh`` could not read a running node, and the command without it; empty if that cannot help."""
+    """Return why ``--ssh`` could not read a running node, and the typed command without that option.
+
+    That command can still repair the local node. Return an empty string if there is no local node, if all running
+    nodes were read, or if ``--ssh`` was not typed or has a value.
+    """
+    # the appended "--" makes a final --ssh look like one that another option follows
     typed = (*session.options.typed, "--")
-    has_plain_option = any(word == "--ssh" and following.startswith("-") for word, following in pairwise(typed))
+    has_ssh_without_value = any(
+        argument == "--ssh" and following.startswith("-") for argument, following in pairwise(typed)
+    )
     has_local_node = any(directory.host is None for directory in session.request.directories)
     running = {node.name for node in session.cluster.nodes if node.is_up}
     has_unread_node = any(node.name in running and "files" not in node.sources for node in session.report.nodes)
-    if not (has_plain_option and has_local_node and has_unread_node):
+    if not (has_ssh_without_value and has_local_node and has_unread_node):
         return ""
     command = offer(session, (), without="--ssh", purpose="repair what is possible without SSH")
     return "\n".join((*access_problems(session.report), command))
@@ -138,12 +145,15 @@ async def get_system_account(
     wanted: Sequence[str] = (),
     is_alone: bool = False,
 ) -> None:
-    """Add a signing key to the system account if there is no access to it, for a command that needs it to plan.
+    """Get access to the system account by adding a signing key to it, for a command that needs that access to plan.
 
-    That usually restarts one node. The confirmation also covers the command's own work in ``accounts``, which the
-    sentence ``next_work`` describes. The ``lost`` nodes never return. ``is_alone`` means that the session has only the
-    primary of a join. If options are missing, and in a dry run, raise ``RepairRefused`` with a command that has them
-    and the ``wanted`` options. Also raises ``DoctorError``.
+    Do nothing if the doctor has access. Otherwise show a plan, which usually restarts one node, and apply it after a
+    confirmation. That confirmation also covers the command's own work in ``accounts``, which the sentence
+    ``next_work`` describes. The ``lost`` nodes never return. ``is_alone`` means that the session has only the
+    primary of a join.
+
+    If options are missing, and in a dry run, raise ``RepairRefused`` with a command that has them and the ``wanted``
+    options. Also raises ``DoctorError``.
     """
     cluster = session.cluster
     options = session.options
@@ -158,7 +168,8 @@ async def get_system_account(
     if plan is PUSH_ONLY and (missing_options or options.dry_run):
         return
     if isinstance(plan, Refusal):
-        raise RepairRefused(plan.reason if is_alone else refusal_with_next_command(session, plan, missing_options))
+        reason = plan.reason if is_alone else refusal_with_next_command(session, plan, missing_options)
+        raise RepairRefused(reason)
 
     may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
     if not dialogue.can_ask:

@@ -24,7 +24,7 @@ _FOR_ONE_CALL: Final = frozenset({"--yes", "--yes-destructive", "--no-resume", "
 
 
 class FixWork:
-    """The work of one call of `fix`, which grows with each plan that is confirmed."""
+    """The work of one call of `fix`, to which each confirmed plan is added."""
 
     def __init__(self, session: ChangeSession) -> None:
         self._session = session

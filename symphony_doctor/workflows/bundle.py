@@ -181,11 +181,11 @@ def _log_tails(
             files = collected.logs.get(log, LOCAL)
             identity = (id(files), log.path)
             if identity in seen_logs:
-                continue
+                continue  # another node has the same log
             seen_logs.add(identity)
             text = collected.tails[log] if log in collected.tails else tail_of(Path(log.path), since)
             if text is None:
-                continue
+                continue  # it cannot be read
             number += 1
             name = "log-tail.txt" if number == 1 else f"log-tail-{number}.txt"
             yield BundleText(f"nodes/{folder_by_node[node.name]}/{name}", text, log.path)
@@ -221,7 +221,10 @@ def _register_credentials(request: Request, secrets: Secrets) -> None:
 
 
 def collection_of(request: Request, cluster: Cluster) -> Collection:
-    """Return how a command on this machine reaches the same cluster, with the rights that a repair needs."""
+    """Return how a command on this machine reaches the same cluster, with the rights that a repair needs.
+
+    The bundle stores this, so that a report on it can print commands that work on this machine.
+    """
     options = options_of(request, cluster)
     launch = launcher()
     installed = [node for node in cluster.nodes if isinstance(node.instance, Seen)]
@@ -233,13 +236,14 @@ def collection_of(request: Request, cluster: Cluster) -> Collection:
     else:
         program = launch.as_now
     has_relative_path = any(not node.directory.is_absolute() for node in request.directories)
+    given_credentials = filter(None, (request.credentials, *request.further_credentials))
     return Collection(
         program=trusted_program(program),
         options=options,
         working_directory=str(Path.cwd()) if has_relative_path else "",
         places=tuple(node.place for node in request.directories),
         controlled=tuple(node.place for node in request.directories if node.service),
-        accounts=tuple(by_account(filter(None, (request.credentials, *request.further_credentials)))),
+        accounts=tuple(by_account(given_credentials)),
     )
 
 
@@ -396,7 +400,7 @@ async def _collect(request: Request, options: BundleOptions) -> _Collected:
         _register_credentials(request, secrets)
         recording_request = replace(
             request,
-            keep_log=logs.__setitem__,
+            keep_log=logs.__setitem__,  # collects the files of each log that is read
             record=None if ANSWERS in options.left_out else answers,
             read_logs=LOGS not in options.left_out,
             logs_since=options.since,

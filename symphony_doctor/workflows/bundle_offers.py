@@ -147,7 +147,7 @@ def _directories_read_by(origin: Origin, cluster: Cluster, *, is_only_bundle: bo
         else:
             is_in_bundle = is_only_bundle or place in origin.collection.places
         if not place or not is_in_bundle:
-            continue
+            continue  # the files of this node are in another bundle, or in none
         directory = _directory_at(place, node, origin.collection)
         if directory is not None:
             directories[node.name] = directory
@@ -183,7 +183,11 @@ def _with_ssh(machines: Sequence[_Machine]) -> _Machine:
 
 
 def _with_offers(report: Report, cluster: Cluster, machine: _Machine) -> Report:
-    """Return the report with the commands of `fix` that a diagnosis on a machine would offer."""
+    """Return the report with the commands of `fix` that a diagnosis on a machine would offer.
+
+    The planner gets that machine's view: its paths to the nodes, its options, and the accounts that it can log in
+    to.
+    """
     nodes = []
     for node in cluster.nodes:
         directory = machine.nodes.get(node.name)

@@ -64,6 +64,7 @@ class Capturer:
         now = report.generated_at
         causes = [root for root in report.roots if root.severity > Severity.INFO]
         new_causes = [cause for cause in causes if cause.id not in self._seen_at]
+        # forget the causes that have been absent for long
         self._seen_at = {
             cause_id: seen_at for cause_id, seen_at in self._seen_at.items() if now - seen_at < _QUIET_SECONDS
         }

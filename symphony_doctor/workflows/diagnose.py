@@ -67,14 +67,19 @@ async def diagnose_cluster(
     journal: Path | None = None,
     **options: Any,  # noqa: ANN401 - passed on
 ) -> Report:
-    """Return the confirmed report of ``diagnose_with_snapshot``, with the commands that a person can run next.
+    """Diagnose a cluster, and return the report with the commands that a person can run next.
 
-    With the directory of a ``journal``, the report names the commands that were interrupted.
+    Findings about live state are confirmed on a second sample. If SSH fails on a peer that the user has not named, the
+    diagnosis is repeated without that peer's files. With the directory of a ``journal``, the report names the commands
+    that were interrupted. The ``options`` are those of ``diagnose_with_snapshot``.
     """
     checks = tuple(checks)
     report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
-    while not report.is_interrupted and (smaller := without_failed_peers(request, report, cluster)) is not None:
-        request = smaller
+    while not report.is_interrupted:
+        reduced_request = without_failed_peers(request, report, cluster)
+        if reduced_request is None:
+            break  # no such peer has failed
+        request = reduced_request
         options["wait"] = 0.0
         report, cluster = await diagnose_with_snapshot(request, checks, secrets, confirms=True, **options)
     is_live = request.network and not request.bundles
@@ -93,15 +98,22 @@ async def with_feasible_commands(
     given: RepairOptions | None = None,
     attempted: Collection[str] = (),
 ) -> Report:
-    """Return the report of ``with_offered_commands``, without the repairs that a rehearsal on the nodes refuses."""
+    """Return the report with the commands to run next, except for repairs that a dry run on the nodes refuses.
+
+    Such a finding gets the reason instead of a command. Only a complete diagnosis of a live cluster has dry runs.
+    After a call of `fix`, ``given`` are its options and ``attempted`` the findings that it has tried to repair.
+    """
     offered = with_offered_commands(report, cluster, request, given, attempted)
     is_live = request.network and not request.bundles and not report.is_interrupted
-    if not is_live or not any(root.is_offered or root.join_arguments for root in offered.roots):
+    needs_dry_runs = is_live and any(root.is_offered or root.join_arguments for root in offered.roots)
+    if not needs_dry_runs:
         return offered
     from symphony_doctor.workflows.fix.obstacles import find_obstacles
 
-    obstacles = await find_obstacles(offered, cluster, request)
-    return with_offered_commands(report, cluster, request, given, attempted, obstacles) if obstacles else offered
+    refusals = await find_obstacles(offered, cluster, request)
+    if not refusals:
+        return offered
+    return with_offered_commands(report, cluster, request, given, attempted, refusals)
 
 
 def with_offered_commands(
@@ -205,29 +217,37 @@ class _Waiting:
         self._checks = checks
         self._secrets = secrets
         self._previous: Report | None = None
-        self._told: Report | None = None
+        self._last_printed: Report | None = None
         self._unchanged_since = now()
 
     def ends_early(self, report: Report, cluster: Cluster, seconds_left: float) -> bool:
-        """Tell whether this round confirms that waiting cannot help. Print that, or else the remaining problems."""
-        patience = seconds_until_futile(report, cluster, self._checks)
+        """Tell whether further waiting cannot help, and print that. Otherwise, print the remaining problems.
+
+        It cannot help if only an operator can remove the problems, and they have not changed for long enough.
+        """
+        # None if the problems can pass by themselves
+        max_unchanged_seconds = seconds_until_futile(report, cluster, self._checks)
         if self._previous is None or not is_unchanged(self._previous, report):
             self._unchanged_since = now()
-        elif patience is not None and now() - self._unchanged_since >= patience:
+        elif max_unchanged_seconds is not None and now() - self._unchanged_since >= max_unchanged_seconds:
             tell_futile(report)
             return True
         self._previous = report
         # a wait that the next round will end needs no announcement
-        if patience != 0:
-            tell_waiting(self._told, report, self._checks, seconds_left, self._secrets)
-            self._told = report
+        if max_unchanged_seconds != 0:
+            tell_waiting(self._last_printed, report, self._checks, seconds_left, self._secrets)
+            self._last_printed = report
         return False
 
 
 async def _diagnose_once(
     sampler: Sampler, codes: Collection[str], load_problems: Iterable[str], wait: float
 ) -> tuple[Report, Cluster]:
-    """Return one report and the newest sample. Findings with the ``codes`` are confirmed by a second sample."""
+    """Run the checks, and return their report and the newest sample.
+
+    Findings with the ``codes`` are confirmed by a second sample. ``load_problems`` are messages on checks that
+    failed to load. With a ``wait`` above 0, remedies do not advise the same wait again.
+    """
     judged = await sampler.judge(codes)
     cluster = judged.cluster
     judging = sampler.request.judging
@@ -235,14 +255,16 @@ async def _diagnose_once(
     has_findings = any(outcome.findings for outcome in judged.outcomes)
     surroundings = surroundings_of(sampler.request, cluster) if has_findings else None
     with checking_notice(cluster):
+        outcomes = without_repeated_waits(judged.outcomes, wait) if wait else judged.outcomes
+        earlier_attempts = _earlier_attempts(sampler.request) if has_findings else None
         report = report_of(
-            without_repeated_waits(judged.outcomes, wait) if wait else judged.outcomes,
+            outcomes,
             cluster,
             later=judged.later,
             problems=load_problems,
             judging=judging,
             surroundings=surroundings,
-            ineffective=_earlier_attempts(sampler.request) if has_findings else None,
+            ineffective=earlier_attempts,
         )
     return replace(report, is_interrupted=judged.is_interrupted), judged.later or cluster
 
@@ -392,15 +414,14 @@ def write(
         write_clean(to_json_parts(report), secrets, output, form=FORMS[format_], masked=masked)
         return
     is_terminal = output is None and sys.stdout.isatty()
-    if is_terminal and format_ == "terminal":
+    is_text_on_terminal = is_terminal and format_ == "terminal"
+    if is_text_on_terminal:
         report = for_this_reader(report)
-    document = FORMATS[format_](
-        report,
-        verbosity=verbosity,
-        width=shutil.get_terminal_size().columns if is_terminal else 80,
-        color=output is None and is_colored(color=color),
-    )
-    if is_terminal and format_ == "terminal" and verbosity < 0:
+    width = shutil.get_terminal_size().columns if is_terminal else 80
+    has_color = output is None and is_colored(color=color)
+    document = FORMATS[format_](report, verbosity=verbosity, width=width, color=has_color)
+    is_quiet = verbosity < 0
+    if is_text_on_terminal and is_quiet:
         document = wrapped_for(sys.stdout, document)
     if format_ == "terminal" and output is None and is_ascii():
         document = to_ascii(document)

@@ -217,8 +217,8 @@ async def _collect_consistent(
     conflicts = contradictions(first)
     if not conflicts or not request.network:
         return first
-    has_lasted = request.earlier is not None and conflicts == contradictions(request.earlier.observations)
-    if has_lasted:
+    is_persistent = request.earlier is not None and conflicts == contradictions(request.earlier.observations)
+    if is_persistent:
         return first
 
     with request.control.telling("servers", "retrying because of contradictory responses", timing.HEARTBEAT):

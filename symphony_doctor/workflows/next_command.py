@@ -48,7 +48,10 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
         gap_reasons = {gap.missing.reason for gap in gaps if gap.node not in down}
     lacks_credentials = Reason.NO_CREDENTIALS in gap_reasons
 
-    read_command = () if _begins_with_object(report) else _command_to_read_nodes(gaps, cluster, request)
+    read_command: tuple[str, ...] = ()
+    # more files of nodes cannot help if the first repair is a change in Kubernetes
+    if not _begins_with_kubernetes_change(report):
+        read_command = _command_to_read_nodes(gaps, cluster, request)
     key_command: tuple[str, ...] = ()
     if lacks_credentials or _are_pods_without_system_login(cluster, request):
         key_command = _command_to_add_key(report, cluster, request)
@@ -72,9 +75,10 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
 
 
-def _begins_with_object(report: Report) -> bool:
-    """Tell whether the first thing to do is a change in Kubernetes, which the files of no volume could refute."""
-    first = next((root for root in report.roots if not _waits_for_another(root)), None)
+def _begins_with_kubernetes_change(report: Report) -> bool:
+    """Tell whether the first error to repair needs a change in Kubernetes, which no file on a volume could refute."""
+    ready_roots = (root for root in report.roots if not _waits_for_another(root))
+    first = next(ready_roots, None)
     if first is None or first.severity < Severity.ERROR:
         return False
     return first.code == _OUTDATED_POD or any(SAME_IN_CHART in remedy.notes for remedy in first.finding.remedies[:1])
@@ -228,7 +232,10 @@ def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> t
 
     gate = Gate(cluster, is_preview=True)
     read_nodes = [node for node in cluster.nodes if isinstance(node.account_files, Seen)]
-    if all(lacking_files(cluster, node) or restart_obstacle(gate, node, Operation.RESTART) for node in read_nodes):
+    no_node_may_restart = all(
+        lacking_files(cluster, node) or restart_obstacle(gate, node, Operation.RESTART) for node in read_nodes
+    )
+    if no_node_may_restart:
         return ()
     if len(read_nodes) > 1:
         # with this call's options, `credentials` reads the same nodes and finds the one that may restart
@@ -251,7 +258,8 @@ def credentials_command(cluster: Cluster, request: Request) -> tuple[str, ...]:
     command = (PROGRAM, "credentials")
     if request.is_named:
         # the user's options name the nodes, so the command needs them too
-        return (*command, *_without_debug_pods(_without_options(request.options, _LOAD_BALANCER_OPTIONS), request))
+        options = _without_options(request.options, _LOAD_BALANCER_OPTIONS)
+        return (*command, *_without_debug_pods(options, request))
     # the node was found on this machine and has the seed, so no other option is needed
     if "--sudo" in request.options:
         return (*command, "--sudo")
@@ -267,7 +275,9 @@ def _without_debug_pods(options: tuple[str, ...], request: Request) -> tuple[str
 
 def _without_options(options: tuple[str, ...], names: tuple[str, ...]) -> tuple[str, ...]:
     """Remove the options with these ``names``, each together with the value that follows it."""
-    return tuple(word for previous, word in pairwise(("", *options)) if previous not in names and word not in names)
+    return tuple(
+        option for previous, option in pairwise(("", *options)) if previous not in names and option not in names
+    )
 
 
 def has_other_hosts(cluster: Cluster, request: Request) -> bool:

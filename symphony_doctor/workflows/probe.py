@@ -84,6 +84,7 @@ async def _observe_and_probe(request: Request, secrets: Secrets, codes: frozense
     """
     cluster = await observe(request, secrets)
     search = partial(further_servers, cluster, request.urls, request.tls, request.seconds)
+    # after an interrupt, there are no further servers
     more_servers = await request.control.do("servers", "connecting", request.seconds, search, lambda _: [])
     if more_servers:
         cluster = await observe(replace(request, servers=(*request.servers, *more_servers)), secrets)
@@ -166,8 +167,8 @@ async def _make_probe_user(access: RepairAccess, cluster: Cluster, bucket: str) 
     inbox = new_inbox()
     publish = (USER_INFO, "_INBOX.>", *buckets.subjects(bucket))
     subscribe = (f"{inbox}.>", buckets.presence_subject(bucket))
-    made = make_user(account, seed, publish, subscribe, time.time(), LIFETIME)
-    return Credentials(made=made, label="symphony.config", inbox_prefix=inbox)
+    user = make_user(account, seed, publish, subscribe, time.time(), LIFETIME)
+    return Credentials(made=user, label="symphony.config", inbox_prefix=inbox)
 
 
 def _bucket_replicas(cluster: Cluster) -> int:

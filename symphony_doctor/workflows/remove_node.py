@@ -56,7 +56,7 @@ from symphony_doctor.workflows.remove_node_state import RemovalState
 from symphony_doctor.workflows.remove_node_steps import removal_steps
 
 _CURABLE: Final = frozenset({Ground.MEMORY, Ground.SINGLE_COPY, Ground.REPLICAS, Ground.UNKNOWN})
-"""Objections of the gate that the plan or some waiting can remove."""
+"""Refusals of the gate that the plan or some waiting can remove."""
 
 
 class NodeRemoval:
@@ -68,13 +68,17 @@ class NodeRemoval:
         """Prepare the removal of the node ``name``. ``consent`` has the accepted costs of stops and restarts."""
         self._name = name
         self._session = session
-        self._consent = consent
+        self._accepted_risks = consent
         self._options = session.options
-        self._tell = session.dialogue.tell
+        self._print = session.dialogue.tell
         self._checklist = Checklist(session.dialogue)
 
     async def run(self) -> Result:
-        """Plan, ask and remove. Raises ``UsageError`` for an unknown node, ``NoEvidenceError`` without access."""
+        """Plan the removal, show the plan, and apply it after a confirmation. Return the result.
+
+        A refusal is a result too, and a dry run ends after the plan. Raises ``UsageError`` for an unknown node, and
+        ``NoEvidenceError`` without access to the cluster.
+        """
         propose_keys(self._session)
         await self._survey()
         state = self._state
@@ -89,10 +93,10 @@ class NodeRemoval:
             return Result(self._name, Status.REMOVED, removal, advice=tuple(state.advice))
 
         self._propose_pauses(removal)
-        steps = removal_steps(state, self._consent)
+        steps = removal_steps(state, self._accepted_risks)
         key_notes = keys_lines(self._session, _changed_accounts(removal))
-        self._tell("\n".join((plan_text(removal, self._checklist.plan_lines(steps)), *key_notes)))
-        problems = (*self._lacking_consent(removal), *self._preflight(removal))
+        self._print("\n".join((plan_text(removal, self._checklist.plan_lines(steps)), *key_notes)))
+        problems = (*self._missing_permits(removal), *self._stop_refusals(removal))
         if problems:
             return Result(self._name, Status.REFUSED, removal, problems)
         if self._options.dry_run:
@@ -100,10 +104,11 @@ class NodeRemoval:
         return await self._confirm_and_remove(removal, steps)
 
     async def _confirm_and_remove(self, removal: Removal, steps: Sequence[ChangeStep]) -> Result:
-        """Ask for confirmation, take the locks, and let the runner execute the steps."""
+        """Ask for confirmation, take the locks, and execute the steps. Return the result of the command."""
         state = self._state
         try:
-            async with self._session.change(self._confirm_losses(removal)) as change:
+            question = self._confirm_losses(removal)
+            async with self._session.change(question) as change:
                 problems = await self._remove(change, steps)
         except Declined:
             return Result(self._name, Status.REFUSED, removal, problems=("The plan was not confirmed.",))
@@ -125,7 +130,7 @@ class NodeRemoval:
         except PlanFailed as failure:
             return self._failure_lines(failure)
         except asyncio.CancelledError:
-            self._tell("The same command continues the removal.")
+            self._print("The same command continues the removal.")
             raise
         await await_new_accounts(self._session, missing_before, RECOVERY_SECONDS)
         if state.manual_steps:
@@ -143,8 +148,8 @@ class NodeRemoval:
         if state.is_start_needed and not (node and node.is_up):
             name = state.removal.node
             sentence = f"Start {name} again too: it is still a peer, and can have data that the others need."
-            way_back = way_back_line(self._cluster)
-            lines.append(f"{sentence}\n{way_back}" if way_back else sentence)
+            scale_up_command = way_back_line(self._cluster)  # only for a pod that a scaling down has dropped
+            lines.append(f"{sentence}\n{scale_up_command}" if scale_up_command else sentence)
         if failure.way_back.problems:
             lines.append(failure.way_back.next_command)
         return tuple(lines)
@@ -161,7 +166,8 @@ class NodeRemoval:
         if lacks_system_account(cluster, self._session.access):
             await self._get_access()
             cluster = self._cluster
-        state = self._state = RemovalState(name, self._session)
+        self._state = RemovalState(name, self._session)
+        state = self._state
         if not is_known(cluster, name) and not state.is_continued:
             node_names = join_names(node.name for node in cluster.nodes)
             raise UsageError(f"The cluster has no node {name}. Its nodes: {node_names}")
@@ -207,11 +213,15 @@ class NodeRemoval:
         return self._session.cluster
 
     async def _finish_interrupted_restart(self) -> None:
-        """Finish the restart of a remaining node, if the last call ended in the middle of it. No plan works before."""
+        """Finish the restart of a remaining node, if the last call ended in the middle of it.
+
+        The removal cannot be planned before that. The user is asked before a node that is down is started.
+        """
         record = self._state.record
         for node in self._cluster.nodes:
-            restart = RestartNode(node.name, record, self._consent)
-            if self._options.dry_run or record.phase_of(restart) not in {STOPPING, STARTING}:
+            restart = RestartNode(node.name, record, self._accepted_risks)
+            was_interrupted = record.phase_of(restart) in {STOPPING, STARTING}
+            if self._options.dry_run or not was_interrupted:
                 continue
             # if the stop has not happened, the new plan has it again
             if node.is_up and not restart.has_stopped(self._cluster):
@@ -219,7 +229,8 @@ class NodeRemoval:
             question = "" if node.is_up else f"The last call has stopped {node.name}. Start it?"
             with suppress(Declined):
                 async with self._session.change(question) as change:
-                    await Runner(self._session, Checklist(self._session.dialogue), record).run(change, [restart])
+                    runner = Runner(self._session, Checklist(self._session.dialogue), record)
+                    await runner.run(change, [restart])
             await self._session.observe()
 
     def _pausing_streams(self, removal: Removal) -> list[str]:
@@ -232,16 +243,18 @@ class NodeRemoval:
 
     def _propose_pauses(self, removal: Removal) -> None:
         """In a terminal, plan as with ``--allow-pause`` if streams would pause, and require a new confirmation."""
-        if not self._session.dialogue.can_ask or self._consent.pauses:
+        if not self._session.dialogue.can_ask or self._accepted_risks.pauses:
             return
         if self._pausing_streams(removal):
-            self._consent = replace(self._consent, pauses=True)
+            self._accepted_risks = replace(self._accepted_risks, pauses=True)
             self._session.ask_again()
 
-    def _lacking_consent(self, removal: Removal) -> Iterator[str]:
-        """Yield a sentence on accounts without credentials, and one on streams that would pause without consent.
+    def _missing_permits(self, removal: Removal) -> Iterator[str]:
+        """Yield the reasons why the plan lacks access or permits; nothing if it has all.
 
-        After these, yield the command with the missing options, if nothing else would prevent the removal.
+        One sentence names the accounts without credentials, and one the streams that would pause without
+        ``--allow-pause``. After these, yield the command with the missing options, if nothing else would prevent the
+        removal.
         """
         cluster = self._cluster
         access = self._session.access
@@ -249,7 +262,7 @@ class NodeRemoval:
         if inaccessible:
             total = f" ({plural(len(inaccessible), 'account')} in all)" if len(inaccessible) > 1 else ""
             yield f"Cannot change streams{total}: {missing_credentials(inaccessible[0], cluster)}"
-        pausing = [] if self._consent.pauses else self._pausing_streams(removal)
+        pausing = [] if self._accepted_risks.pauses else self._pausing_streams(removal)
         if pausing:
             yield f"These streams would pause while their node restarts: {first_few(pausing, 3)}."
         if not inaccessible and not pausing:
@@ -257,9 +270,10 @@ class NodeRemoval:
 
         can_log_in_with_keys = partial(replace(access, makes_keys=True).can_log_in, cluster=cluster)
         keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible)
-        if keys_suffice and not any(self._preflight(removal)):
+        if keys_suffice and not any(self._stop_refusals(removal)):
             plan_with_keys = plan_removal(cluster, self._name, can_log_in_with_keys, self._state.addresses)
-            yield self._offer_for(plan_with_keys if isinstance(plan_with_keys, Removal) else removal)
+            offered_plan = plan_with_keys if isinstance(plan_with_keys, Removal) else removal
+            yield self._offer_for(offered_plan)
 
     def _offer_for(self, removal: Removal) -> str:
         """Return the text that offers the typed command with all options that a plan needs."""
@@ -270,8 +284,8 @@ class NodeRemoval:
             options.append("--allow-pause")
         return offer(self._session, options)
 
-    def _preflight(self, removal: Removal) -> Iterator[str]:
-        """Yield the safety objections to the planned stops and restarts, except those that the plan can remove."""
+    def _stop_refusals(self, removal: Removal) -> Iterator[str]:
+        """Yield the gate's refusals of the planned stops and restarts, except those that the plan can remove."""
         gate = Gate(self._cluster, is_preview=True)
         node = find_node(self._cluster, self._name)
         names_to_stop = list(removal.restarts)
@@ -280,9 +294,9 @@ class NodeRemoval:
         # with a node down, the quorum is judged after the removal of its peer
         judged_later = _CURABLE if removal.is_up else {*_CURABLE, Ground.QUORUM}
         for name in names_to_stop:
-            for objection in gate.objections((name,)):
-                if objection.ground not in judged_later:
-                    yield f"{name} cannot be stopped: {objection.sentence}"
+            for refusal in gate.objections((name,)):
+                if refusal.ground not in judged_later:
+                    yield f"{name} cannot be stopped: {refusal.sentence}"
 
     def _confirm_losses(self, removal: Removal) -> str:
         """If the plan may lose data, require the node's name, typed or as an option. Raises ``RepairRefused``.
@@ -297,8 +311,8 @@ class NodeRemoval:
             return APPLY
         if self._session.dialogue.agrees_to_loss(f"Remove {name} and lose this data", name):
             return ""
-        way_back = way_back_line(self._cluster)
-        start = f"scale back with `{way_back}`," if way_back else f"start {name}"
+        scale_up_command = way_back_line(self._cluster)
+        start = f"scale back with `{scale_up_command}`," if scale_up_command else f"start {name}"
         raise RepairRefused(
             f"To keep this data, {start} and run the command again.\n"
             f"If {name} is permanently lost, confirm the loss with {confirmation(name)}"

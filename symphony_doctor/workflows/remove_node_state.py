@@ -95,10 +95,11 @@ class RemovalState:
             return ()
 
     async def plan(self, until: Callable[[Removal], bool] = lambda _: True) -> Removal:
-        """Plan the remaining work from the last observation. Raises ``RepairRefused``.
+        """Plan the remaining work from the last observation, keep the plan as ``removal``, and return it.
 
-        Observe and plan again while the cluster is unready, as in an election, or the plan does not satisfy ``until``.
-        When the time is over, such a plan is kept anyway.
+        Observe and plan again while the cluster is unready, as in an election, or while the plan does not satisfy
+        ``until``. When the time is over, a plan that does not satisfy it is kept anyway. Raises ``RepairRefused`` if
+        the removal is impossible, or if the cluster stays unready.
         """
         session = self.session
         unready_reason = ""
@@ -165,8 +166,8 @@ class RemovalState:
     async def exclude_directories(self, places: set[str | None]) -> None:
         """Stop reading some node directories and observe again, unless no directory would remain."""
         directories = self.session.request.directories
-        kept = tuple(directory for directory in directories if directory.place not in places)
+        remaining = tuple(directory for directory in directories if directory.place not in places)
         # the operator may work on the removed node, whose directory then is the only way to the others
-        if kept and kept != directories:
-            self.session.read_from(replace(self.session.request, directories=kept))
+        if remaining and remaining != directories:
+            self.session.read_from(replace(self.session.request, directories=remaining))
             await self.session.observe()

@@ -35,7 +35,7 @@ from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.reports.removal import completion_lines, preparation_lines, restore_advice
 from symphony_doctor.safety.gate import Consent, Gate, Ground
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
-from symphony_doctor.safety.removal import deleted_consumers, find_node
+from symphony_doctor.safety.removal import Removal, deleted_consumers, find_node
 from symphony_doctor.safety.scaled_down import scale_line
 from symphony_doctor.workflows.remove_node_state import SETTLE_SECONDS, RemovalState
 
@@ -44,7 +44,11 @@ _MAX_PREPARE_ROUNDS: Final = 3
 
 
 def removal_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
-    """Return the steps for the newest plan. ``consent`` has the accepted costs of stops and restarts."""
+    """Return the steps for the newest plan: move the node's data, stop it, remove its peer, and remove its routes.
+
+    The list ends early where the operator must change a Kubernetes object; a further call does the rest. ``consent``
+    has the accepted risks of stops and restarts.
+    """
     removal = state.removal
     steps: list[ChangeStep] = [RecordStreams(state)]
     is_pod_ending = state.stateful_set is not None and not state.is_pod_wanted
@@ -93,7 +97,10 @@ async def remove_for_fix(change: Change, name: str) -> str:
 
 def _object_with_routes(cluster: Cluster) -> str:
     """Return the Secret or the ConfigMap that has the nats.config of the nodes; empty if each has its own file."""
-    return next(filter(None, map(object_with_config, cluster.nodes)), "")
+    for node in cluster.nodes:
+        if config_object := object_with_config(node):
+            return config_object
+    return ""
 
 
 class _RemovalStep(ChangeStep):
@@ -105,7 +112,10 @@ class _RemovalStep(ChangeStep):
         self._numbers = count(1)
 
     async def _compare(self) -> None:
-        """Plan again, and compare all replicas with their recorded state. A difference drops that record."""
+        """Plan again, and compare all replicas with their recorded state. Raises ``RepairFailed`` if they differ.
+
+        A difference also drops that record, so that a further call compares with the new state.
+        """
         state = self._state
         await state.replan()
         if differences := await state.streams.compare(state.stream_records):
@@ -132,7 +142,11 @@ class RecordStreams(_RemovalStep):
         super().__init__(state, "Record the state of the streams")
 
     async def apply(self, change: Change) -> None:
-        """Record the streams. Raises ``RepairRefused`` if consumers can be deleted, and that is not confirmed."""
+        """Record the state of the streams, unless an earlier call has done so.
+
+        Raises ``RepairRefused`` if the node has started since the plan, or if the removal can delete consumers
+        without a durable name and the user has not confirmed that.
+        """
         state = self._state
         session = change.session
         was_up = state.removal.is_up
@@ -140,10 +154,11 @@ class RecordStreams(_RemovalStep):
         if removal.is_up and not was_up:
             raise RepairRefused(f"{removal.node} has started since the plan")
         # an earlier call's proof that the others have all data is void if the node runs again
-        state.note("begun", addresses=removal.addresses, is_emptied=state.facts.is_emptied and not removal.is_up)
+        is_emptied = state.facts.is_emptied and not removal.is_up
+        state.note("begun", addresses=removal.addresses, is_emptied=is_emptied)
         state.stream_records = state.kept_records()
         if state.stream_records and not deleted_consumers(session.cluster, removal, state.stream_records):
-            return
+            return  # the earlier records serve, and show no consumer at risk
         # old records lack newer consumers, so only fresh ones show whether these have a durable name
         present_records = await state.streams.record()
         at_risk = deleted_consumers(session.cluster, removal, present_records)
@@ -184,9 +199,10 @@ class StopLeavingNode(_RemovalStep):
     action = "removal.stop"
 
     def __init__(self, state: RemovalState, consent: Consent) -> None:
+        """Choose the title: the operator scales a StatefulSet down, its pod is ending, or the node is stopped."""
         name = state.removal.node
         super().__init__(state, f"Stop {name}")
-        self._consent = consent
+        self._accepted_risks = consent
         if (stateful_set := state.stateful_set) and state.is_pod_wanted:
             self.title = f"Scale StatefulSet {stateful_set.name} down to {stateful_set.replicas - 1}"
             self.details = (
@@ -203,7 +219,10 @@ class StopLeavingNode(_RemovalStep):
         return not (self._state.removal.is_up or self._state.is_pod_wanted)
 
     async def apply(self, change: Change) -> Sequence[StepResult] | None:
-        """Stop the node, and wait until the others have noticed that."""
+        """Stop the node, and wait until the others have noticed that. A pod is left to its StatefulSet.
+
+        Raises ``RepairRefused`` if the node cannot be stopped from here, or may have the only copy of some data.
+        """
         state = self._state
         name = state.removal.node
         if state.stateful_set is not None:
@@ -215,28 +234,36 @@ class StopLeavingNode(_RemovalStep):
             )
 
         def before_stop(_: Operation) -> None:
+            """Verify and record that the other nodes have all data, at the last moment before the stop."""
             if state.removal.is_peer:
                 _require_no_loss(change.session.cluster, name)
             state.note(f"stop {name}", is_emptied=True)
             state.is_start_needed = True
 
-        await Restarter(change, self._consent, announce=before_stop).control(state.shell, Operation.STOP)
-        if (await state.replan(lambda plan: not plan.is_up)).is_up:
+        restarter = Restarter(change, self._accepted_risks, announce=before_stop)
+        await restarter.control(state.shell, Operation.STOP)
+        after_stop = await state.replan(until=lambda plan: not plan.is_up)
+        if after_stop.is_up:
             raise RepairFailed(f"{name} is still up. Specify the command that stops it with --service")
         return None
 
     async def _end_pod(self, change: Change, stateful_set: StatefulSet) -> Sequence[StepResult] | None:
-        """Leave the scaling down to the operator if the gate agrees. If that is done, wait for the end of the pod."""
+        """Wait for the end of the node's pod if its StatefulSet is scaled down already, and return ``None``.
+
+        Otherwise check that the pod may stop, leave the command that scales down to the operator, and return the
+        result "left out". Raises ``RepairRefused`` if the pod does not end, or must not stop.
+        """
         state = self._state
         name = state.removal.node
         if not state.is_pod_wanted:
-            if (await state.replan(lambda plan: not plan.is_up)).is_up:
+            after_wait = await state.replan(until=lambda plan: not plan.is_up)
+            if after_wait.is_up:
                 raise RepairRefused(f"Pod {name} has not ended yet")
             return None
         if state.removal.is_up:
             _require_no_loss(change.session.cluster, name)
-            if objections := await change.session.objections((name,), Operation.STOP, self._consent):
-                raise RepairRefused(f"{name} cannot be stopped: {objections[0].sentence}")
+            if refusals := await change.session.objections((name,), Operation.STOP, self._accepted_risks):
+                raise RepairRefused(f"{name} cannot be stopped: {refusals[0].sentence}")
         command = scale_line(stateful_set, stateful_set.replicas - 1)
         state.manual_steps.append(f"Scale down now, and keep the claim of {name}. {SAME_IN_CHART}:\n{command}")
         return self.result(Verdict.LEFT_OUT)
@@ -253,6 +280,7 @@ class RemovePeer(_RemovalStep):
     action = "removal.remove-peer"
 
     def __init__(self, state: RemovalState) -> None:
+        """Choose the title by whether the node is still a peer, and whether a StatefulSet controls it."""
         removal = state.removal
         super().__init__(state, f"Keep {removal.node} from starting again")
         if removal.is_peer:
@@ -265,7 +293,11 @@ class RemovePeer(_RemovalStep):
             self.title = f"Check that the StatefulSet does not start {removal.names} again"
 
     async def apply(self, change: Change) -> None:
-        """Remove the peer. Raises ``RepairRefused`` if that may lose more data than the operator has confirmed."""
+        """Keep the stopped node from starting again, and remove its peer from the meta group.
+
+        Raises ``RepairRefused`` before any change if its StatefulSet would start it again, or if the removal may lose
+        more data than the operator has confirmed.
+        """
         state = self._state
         removal = state.removal
         name = removal.node
@@ -278,22 +310,33 @@ class RemovePeer(_RemovalStep):
             lost_data = first_few([copy.words for copy in removal.lost], 3) or "some data"
             raise RepairRefused(f"Only {name} may have {lost_data}")
         if removal.is_peer:
+            # interest streams and consumers need protection before they get new, empty replicas
             await state.streams.protect()
+
+        # from here on, a failure must not start the node again: it would delete its streams
         self.is_final = True
         state.is_start_needed = False
         await self._retire(change)
-        system = system_account(change.session.cluster) or ""
-        size = len(removal.remaining) + len(removal.peers)
-        for peer, server in removal.peers:
-            state.note(f"remove the peer {peer}")
-            step = meta.removal_step(server, peer, system, size)
-            async with state.streams.clients() as clients:
-                await self._remove(change, step, await clients.system(step.access.publish if step.access else ()))
-            size -= 1
+        await self._remove_peers(change, removal)
         state.is_peer_removed = True
         state.advice += restore_advice(removal, str(change.session.request.backups or "DIR"))
-        await state.exclude_directories({node.directory} if node is not None else set())
-        await state.replan(lambda plan: not plan.is_peer)
+        removed_directories = {node.directory} if node is not None else set()
+        await state.exclude_directories(removed_directories)
+        await state.replan(until=lambda plan: not plan.is_peer)
+
+    async def _remove_peers(self, change: Change, removal: Removal) -> None:
+        """Remove the peers of a plan from the meta group, one after the other."""
+        state = self._state
+        system = system_account(change.session.cluster) or ""
+        group_size = len(removal.remaining) + len(removal.peers)
+        for peer, server in removal.peers:
+            state.note(f"remove the peer {peer}")
+            step = meta.removal_step(server, peer, system, group_size)
+            subjects = step.access.publish if step.access else ()
+            async with state.streams.clients() as clients:
+                client = await clients.system(subjects)
+                await self._remove_peer(change, step, client)
+            group_size -= 1
 
     async def _retire(self, change: Change) -> None:
         """Disable the node's service, or else advise the operator to keep it from starting again."""
@@ -311,14 +354,16 @@ class RemovePeer(_RemovalStep):
             self.title = f"Remove {name} from the meta group"
             state.advice.insert(0, f"Make sure that nothing starts {name} again: it would delete its streams.")
 
-    async def _remove(self, change: Change, step: Step, client: JetStream) -> None:
-        """Apply the step until it works: the meta leader notices the stop only after some seconds."""
+    async def _remove_peer(self, change: Change, step: Step, client: JetStream) -> None:
+        """Remove one peer, and retry until that works: the meta leader notices a stop only after some seconds."""
         async for attempt in poll(SETTLE_SECONDS):
             try:
                 outcome = await self._apply_action(change, meta.remove_peer, step, client)
             except FAILURES:
                 # the request may have worked, and only its response got lost
-                if step["peer_id"] not in dict((await self._state.replan()).peers):
+                newest_plan = await self._state.replan()
+                remaining_peers = {peer for peer, _ in newest_plan.peers}
+                if step["peer_id"] not in remaining_peers:
                     return
                 if not attempt.reserve_retry():
                     raise
@@ -349,20 +394,25 @@ class RemoveRoutes(_RemovalStep):
 
     def __init__(self, state: RemovalState) -> None:
         removal = state.removal
-        names = list(dict.fromkeys((*(name for name, _ in removal.routes), *removal.unread)))
+        nodes_with_route = [name for name, _ in removal.routes]
+        # a node whose nats.config was not read may have the route too
+        names = list(dict.fromkeys((*nodes_with_route, *removal.unread)))
         super().__init__(state, f"Remove the route to {removal.names} from nats.config on {join_names(names)}")
-        self._shared = _object_with_routes(state.session.cluster) if removal.routes else ""
-        if self._shared:
-            self.title = f"Remove the route to {removal.names} from nats.config in {self._shared}"
+        self._config_object = _object_with_routes(state.session.cluster) if removal.routes else ""
+        if self._config_object:
+            self.title = f"Remove the route to {removal.names} from nats.config in {self._config_object}"
             self.details = ("By hand. Afterwards, the same call restarts the other pods one at a time.",)
         elif unreachable := [name for name in names if name not in state.session.shells]:
             self.details = (f"By hand on {join_names(unreachable)}.",)
 
     async def apply(self, change: Change) -> Sequence[StepResult] | None:
-        """Edit the files that can be reached, and leave the others to the operator."""
+        """Remove the route from each nats.config that can be reached, and leave the other files to the operator.
+
+        A nats.config in a Secret or a ConfigMap is always left to the operator. Return ``None`` if nothing is left.
+        """
         state = self._state
         removal = state.removal
-        if self._shared:
+        if self._config_object:
             state.manual_steps.append(f"{self.title}. This prints the command:\n{doctor_line('run')}")
             return self.result(Verdict.LEFT_OUT)
         addresses = join_names(removal.addresses)
@@ -414,13 +464,17 @@ class DropRoute(RestartNode):
         return await super().apply(change)
 
     def _manual_step(self, change: Change) -> str:
-        """Return an instruction if the restart would lose data in memory, cannot be made from here, or is too early."""
+        """Return an instruction for the operator if the doctor must not restart the node; else an empty string.
+
+        It must not if the restart would lose data in memory, if it cannot be made from here, or if the node's
+        nats.config may still have the route.
+        """
         name = self.where
         removal = self._state.removal
-        for objection in Gate(change.session.cluster, is_preview=True).objections((name,)):
-            if objection.ground is Ground.MEMORY:
+        for refusal in Gate(change.session.cluster, is_preview=True).objections((name,)):
+            if refusal.ground is Ground.MEMORY:
                 advice = f"To accept that, use {doctor_command('restart')}"
-                return f"{name} was not restarted: {objection.sentence}. {advice}."
+                return f"{name} was not restarted: {refusal.sentence}. {advice}."
         instruction = f"Restart {name} after the route is out of its nats.config, while the other nodes are healthy."
         if name not in change.session.shells:
             return f"{instruction} The doctor does this with {node_options('--ssh')}, or on that host."

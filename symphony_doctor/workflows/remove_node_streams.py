@@ -33,7 +33,7 @@ _USER_LIFETIME_SECONDS: Final = 24 * 3600.0
 _LISTING_SECONDS: Final = 30.0
 """Seconds in which a server must list all streams of an account."""
 
-_SWEEP_SECONDS: Final = timing.INTEREST_SWEEP + ledger.SETTLE
+_ACKNOWLEDGED_CLEANUP_SECONDS: Final = timing.INTEREST_SWEEP + ledger.SETTLE
 """Seconds for which a replica can keep acknowledged messages."""
 
 _ACCOUNTS_AT_ONCE: Final = 8
@@ -115,7 +115,7 @@ class StreamWork(Struct, frozen=True):
             for peer in (self.removal.peer, *map(peer_id, self.removal.further_servers)):
                 await evacuation.await_replacement(account_ledger.account, plan.name, peer)
             if plan.treatment is Treatment.LOWER:
-                # refuses if the copy that is sure to stay lacks messages
+                # refuses if the replica that is sure to stay lacks messages
                 await ScalingGuard(account_ledger, plan.account, ()).record(plan.name, plan.replicas)
             await scaling.scale(account_ledger.account, plan.name, plan.replicas)
             if plan.consumers:
@@ -213,7 +213,7 @@ async def _differences(account_ledger: Ledger, record: Record, plans: Sequence[S
     for stream in record.streams:
         replicas = current_replicas_by_stream.get(stream.name)
         if replicas is None or _is_emptied_mirror(stream, replicas):
-            continue
+            continue  # the newest plan no longer has the stream, or a restart empties it
         expected = _expected_record(stream, replicas)
         if without_mark(expected.config).get("retention") == "limits":
             with_limits_retention.append(expected)
@@ -221,7 +221,7 @@ async def _differences(account_ledger: Ledger, record: Record, plans: Sequence[S
             with_other_retention.append(expected)
 
     # replicas of interest and work-queue streams remove acknowledged messages late, so they get longer to agree
-    slow_ledger = replace(account_ledger, seconds=_SWEEP_SECONDS)
+    slow_ledger = replace(account_ledger, seconds=_ACKNOWLEDGED_CLEANUP_SECONDS)
     limits_differences, other_differences = await asyncio.gather(
         account_ledger.verify(replace(record, streams=tuple(with_limits_retention)), current_replicas_by_stream),
         slow_ledger.verify(replace(record, streams=tuple(with_other_retention)), current_replicas_by_stream),
@@ -243,7 +243,7 @@ def _is_emptied_mirror(stream: StreamCopy, replicas: int) -> bool:
 def _expected_record(stream: StreamCopy, replicas: int) -> StreamCopy:
     """Return the record of a stream as the plan leaves it, if the stream has so many ``replicas``.
 
-    If the stream has enough of them, consumers with too few get ``num_replicas`` 0: they inherit the stream's count.
+    If the stream has enough of them, consumers with too few get ``num_replicas`` 0: they follow the stream's count.
     """
     consumers = []
     for consumer in stream.consumers:

@@ -88,7 +88,7 @@ class State(StrEnum):
 
 
 class NodeResult(Struct):
-    """A node in the output of ``--json``. ``commands`` control its service, ``objections`` are those of the gate."""
+    """A node in the output of ``--json``. ``commands`` control its service, ``objections`` are the gate's refusals."""
 
     name: str
     state: State
@@ -129,17 +129,21 @@ class RollingRestart:
     def __init__(self, session: ChangeSession, options: RestartOptions) -> None:
         self._session = session.at(elections=min(options.within, _ELECTION_SECONDS))
         self._options = options
-        self._tell = session.dialogue.tell
+        self._print = session.dialogue.tell
         self._nodes: dict[str, NodeResult] = {}
         """the state of each node for the result, by name"""
-        self._consent = options.consent
-        """the accepted costs of a stop; in a terminal, the plan can propose more than the options allow"""
+        self._accepted_risks = options.consent
+        """the accepted risks of a stop; in a terminal, the plan can propose more than the options allow"""
         self._key_plan: KeyPlan | None = None
         """the plan to add a signing key to the system account during a restart, if one is wanted"""
         self._checklist = Checklist(session.dialogue)
 
     async def run(self) -> Result:
-        """Plan, confirm and restart. Raises ``UsageError`` and ``LockedError`` before anything is changed."""
+        """Plan the restarts, show the plan, and restart the nodes one at a time after a confirmation.
+
+        Return the result, also for a refusal and a dry run. Raises ``UsageError`` and ``LockedError`` before
+        anything is changed.
+        """
         session = self._session
         options = self._options
         _, cluster = await session.diagnose()
@@ -153,30 +157,34 @@ class RollingRestart:
         if warning := unmarked_copy_warning(cluster, session.journal.directory):
             return self._result(FAILED, f"{warning}.\nNothing was changed.")
 
-        objections = await self._objections(schedule.pending, schedule.begun)
-        self._show_plan(shells, objections, schedule)
-        refusal = self._refuse_unsafe_nodes(objections, schedule.to_restart)
-        if refusal:
+        refusals = await self._refusals_by_node(schedule.pending, schedule.begun)
+        self._show_plan(shells, refusals, schedule)
+        refusal_text = self._refuse_unsafe_nodes(refusals, schedule.to_restart)
+        if refusal_text:
             next_step = self._next_step([*schedule.to_restart, *schedule.unreachable])
-            return self._result(FAILED, f"{refusal}{next_step}\nNothing was changed.")
+            return self._result(FAILED, f"{refusal_text}{next_step}\nNothing was changed.")
         if session.options.dry_run:
             return self._result(0, "Dry run: nothing was changed.")
-        consent = self._confirm_losses(objections)
+        accepted_risks = self._confirm_losses(refusals)
         if self._in_state(State.REFUSED):
             return self._result(FAILED, "Nothing was changed.")
 
         try:
             async with session.change() as change:
-                if self._open_record(cluster, names).last != schedule.record.last:
+                record_under_lock = self._open_record(cluster, names)
+                if record_under_lock.last != schedule.record.last:
                     raise UsageError("another symphony-doctor has restarted nodes since the plan. Nothing was changed")
-                return await self._restart(change, consent, schedule)
+                return await self._restart(change, accepted_risks, schedule)
         except (Declined, Outdated) as error:
             return self._result(FAILED, f"{error}.")
 
     def _make_schedule(self, cluster: Cluster, shells: Mapping[str, NodeShell], names: Sequence[str]) -> _Schedule:
-        """Order the restarts that earlier calls have not finished, and plan the access that they need."""
+        """Sort the named nodes by the work that earlier calls have left for them, and order their restarts.
+
+        Also plan the access that these restarts need, because the node that gets a signing key restarts early.
+        """
         record = self._open_record(cluster, names)
-        restarts = self._restarts(names, record, self._consent)
+        restarts = self._restarts(names, record, self._accepted_risks)
         begun = {restart.where for restart in restarts if restart.has_stopped(cluster)}
         done = {restart.where for restart in restarts if restart.has_restarted(cluster)}
         pending = in_order(cluster, (name for name in names if name not in done), begun)
@@ -216,12 +224,17 @@ class RollingRestart:
         job = Job.of(identity_of(cluster), sorted(names), self._options.command)
         return open_record(journal, job, now=time.time()) if self._options.resumes else PlanRecord(journal, job)
 
-    def _restarts(self, names: Sequence[str], record: PlanRecord, consent: Consent) -> list[RestartNode]:
+    def _restarts(self, names: Sequence[str], record: PlanRecord, accepted_risks: Consent) -> list[RestartNode]:
         """Return the steps that restart some nodes in this order."""
         options = self._options
         return [
             RestartNode(
-                name, record, consent, command=options.command, within=options.within, later_nodes=names[position:]
+                name,
+                record,
+                accepted_risks,
+                command=options.command,
+                within=options.within,
+                later_nodes=names[position:],
             )
             for position, name in enumerate(names, 1)
         ]
@@ -261,7 +274,7 @@ class RollingRestart:
         return lacks_system_account(cluster, access) and bool(access.holders(trusted_signers(cluster), cluster))
 
     def _plan_access(self, names: Sequence[str]) -> str:
-        """Set the consent for these restarts, and plan a signing key for the system account if one is wanted.
+        """Set the accepted risks of these restarts, and plan a signing key for the system account if one is wanted.
 
         In a terminal, missing options count as given, because a person confirms the plan.
         Return the node that gets the key; empty without one.
@@ -270,15 +283,15 @@ class RollingRestart:
         cluster = session.cluster
         proposed = self._missing_options(names) if session.dialogue.can_ask else []
         if "--allow-pause" in proposed:
-            self._consent = replace(self._consent, pauses=True)
+            self._accepted_risks = replace(self._accepted_risks, pauses=True)
         if "--allow-unknown" in proposed:
-            self._consent = replace(self._consent, unknown=True)
+            self._accepted_risks = replace(self._accepted_risks, unknown=True)
 
         wants_key = session.options.system_key or "--system-key" in proposed
         if wants_key and lacks_system_account(cluster, session.access):
             key_plan = plan_key(cluster, session.access, session.shells, names)
             if isinstance(key_plan, Refusal):
-                self._tell("\n".join(wrapped(f"Cannot add the key: {key_plan.reason}.")))
+                self._print("\n".join(wrapped(f"Cannot add the key: {key_plan.reason}.")))
             else:
                 self._key_plan = key_plan
         return self._key_plan.node if self._key_plan else ""
@@ -315,22 +328,24 @@ class RollingRestart:
         """Tell whether these restarts would count as safe with more options, if pauses and losses were accepted."""
         cluster = self._session.cluster
         adds_access_option = "--allow-unknown" in added_options or "--system-key" in added_options
-        covers_unseen_streams = self._consent.unknown or self._session.options.system_key or adds_access_option
-        consent = replace(self._consent, pauses=True, unknown=covers_unseen_streams, losses=frozenset(names))
+        covers_unseen_streams = self._accepted_risks.unknown or self._session.options.system_key or adds_access_option
+        accepted_risks = replace(
+            self._accepted_risks, pauses=True, unknown=covers_unseen_streams, losses=frozenset(names)
+        )
         # while a node is down or cut off, only its own restart can be judged
         absent = _down_or_cut_off(cluster)
         judged = [name for name in names if name in absent]
         if not judged:
             judged = list(names)
         gate = Gate(cluster, is_preview=True)
-        return not any(gate.without_consent((name,), Operation.RESTART, consent) for name in judged)
+        return not any(gate.without_consent((name,), Operation.RESTART, accepted_risks) for name in judged)
 
-    async def _objections(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
-        """Return the safety objections to each node's restart, so that a refusal comes before the first one.
+    async def _refusals_by_node(self, names: Sequence[str], begun: set[str]) -> dict[str, tuple[Objection, ...]]:
+        """Return the gate's refusals of each node's restart, so that all are known before the first restart.
 
-        ``names`` are in the order of the restarts. ``begun`` are the nodes that an earlier call has stopped; they need
-        at most a start. While an earlier node is down or catches up, only the loss of data in memory can be predicted
-        for the later ones.
+        ``names`` are in the order of the restarts. ``begun`` are the nodes that an earlier call has stopped; they
+        need at most a start. While an earlier node is down or catches up, only the loss of data in memory can be
+        predicted for the later ones.
         """
         session = self._session
         by_node: dict[str, tuple[Objection, ...]] = {}
@@ -338,55 +353,56 @@ class RollingRestart:
         for name in names:
             node = node_of(session.cluster, name)
             has_begun = name in begun
-            operation = operation_for(node, "" if has_begun else self._options.command)
+            pending_command = "" if has_begun else self._options.command
+            operation = operation_for(node, pending_command)
             if has_begun and node.is_up:
                 by_node[name] = ()
             elif are_earlier_nodes_healthy:
-                # this call only waits for elections and replicas; the next one lists accepted objections too
-                await session.objections((name,), operation, self._consent_for_plan(self._consent))
+                # this call only waits for elections and replicas; the next one lists accepted risks too
+                await session.objections((name,), operation, self._risks_for_plan(self._accepted_risks))
                 by_node[name] = Gate(session.cluster).objections((name,), operation)
             else:
-                objections = Gate(session.cluster).objections((name,), operation)
-                by_node[name] = tuple(objection for objection in objections if objection.ground is Ground.MEMORY)
+                refusals = Gate(session.cluster).objections((name,), operation)
+                by_node[name] = tuple(refusal for refusal in refusals if refusal.ground is Ground.MEMORY)
             if not node.is_up or has_begun or is_cut_off(session.cluster, node):
                 are_earlier_nodes_healthy = False
         return by_node
 
-    def _unaccepted(self, consent: Consent, name: str, objections: Iterable[Objection]) -> list[Objection]:
-        """Return the objections to a node's restart that a consent does not cover."""
+    def _unaccepted(self, accepted_risks: Consent, name: str, refusals: Iterable[Objection]) -> list[Objection]:
+        """Return the refusals of a node's restart that the accepted risks do not cover."""
         consequences = Gate(self._session.cluster).stopping((name,))
-        consent = self._consent_for_plan(consent)
-        return [objection for objection in objections if not consent.covers(objection, consequences)]
+        accepted_risks = self._risks_for_plan(accepted_risks)
+        return [refusal for refusal in refusals if not accepted_risks.covers(refusal, consequences)]
 
-    def _consent_for_plan(self, consent: Consent) -> Consent:
-        """Return the consent, extended to streams that cannot be seen if the system account will get a signing key.
+    def _risks_for_plan(self, accepted_risks: Consent) -> Consent:
+        """Return the accepted risks, extended to unseen streams if the system account will get a signing key.
 
         That key makes all streams visible from the second restart on.
         """
-        return replace(consent, unknown=True) if self._key_plan else consent
+        return replace(accepted_risks, unknown=True) if self._key_plan else accepted_risks
 
     def _show_plan(
-        self, shells: Mapping[str, NodeShell], objections: Mapping[str, Sequence[Objection]], schedule: _Schedule
+        self, shells: Mapping[str, NodeShell], refusals: Mapping[str, Sequence[Objection]], schedule: _Schedule
     ) -> None:
-        """Print each node with its commands and objections, then the notes. Also enter the objections in the result."""
+        """Print each node with its commands and the gate's refusals, then the notes. Add the refusals to the result."""
         shown: set[Objection] = set()
         first_steps, last_steps = key_steps(self._key_plan, self._session)
-        lines = [f"Restart {plural(len(objections), 'node')}, one at a time:", *self._checklist.plan_lines(first_steps)]
-        for name, node_objections in objections.items():
+        lines = [f"Restart {plural(len(refusals), 'node')}, one at a time:", *self._checklist.plan_lines(first_steps)]
+        for name, node_refusals in refusals.items():
             number = self._checklist.number((RestartNode.action, name))
             lines.append(f"{number:2}. {_node_heading(self._session.cluster, name, shells[name])}")
             lines.extend(f"    $ {one_line(command)}" for command in self._nodes[name].commands)
-            self._nodes[name].objections = tuple(objection.sentence for objection in node_objections)
-            for objection in node_objections:
+            self._nodes[name].objections = tuple(refusal.sentence for refusal in node_refusals)
+            for refusal in node_refusals:
                 # missing evidence is mentioned once, not for each node
-                if objection.ground is Ground.UNKNOWN and objection in shown:
+                if refusal.ground is Ground.UNKNOWN and refusal in shown:
                     continue
-                shown.add(objection)
-                lines.extend(_objection_lines(objection))
+                shown.add(refusal)
+                lines.extend(_refusal_lines(refusal))
         lines.extend(self._checklist.plan_lines(last_steps))
         for note in self._notes(schedule):
             lines.extend(wrapped(one_line(note)))
-        self._tell("\n".join(lines))
+        self._print("\n".join(lines))
 
     def _notes(self, schedule: _Schedule) -> Iterator[str]:
         """Yield the sentences below the plan: on earlier calls, unreachable nodes, signing keys and outages."""
@@ -412,7 +428,7 @@ class RollingRestart:
         replicated_accounts = (stream.account for stream in cluster.streams if stream.config.num_replicas > 1)
         yield from keys_lines(self._session, replicated_accounts)
 
-        are_pauses_proposed = self._consent.pauses and not self._options.consent.pauses
+        are_pauses_proposed = self._accepted_risks.pauses and not self._options.consent.pauses
         if are_pauses_proposed:
             yield "Streams and consumers with 1 or 2 replicas pause while their node is down."
         if cluster.size == 1:
@@ -420,10 +436,10 @@ class RollingRestart:
         elif is_blind(cluster) and self._key_plan is None:
             yield "Without the system account, the meta leader is unknown, and only leaders report on replicas."
 
-    def _refuse_unsafe_nodes(self, objections: Mapping[str, Sequence[Objection]], to_restart: Sequence[str]) -> str:
+    def _refuse_unsafe_nodes(self, refusals: Mapping[str, Sequence[Objection]], to_restart: Sequence[str]) -> str:
         """Mark the nodes that must not restart as refused, and return lines that name them and give advice.
 
-        ``objections`` are by node name, and ``to_restart`` is in the order of the restarts. Return an empty string if
+        ``refusals`` are by node name, and ``to_restart`` is in the order of the restarts. Return an empty string if
         none is refused. A loss of data alone refuses no node: it can still be confirmed.
         """
         absent = _down_or_cut_off(self._session.cluster)
@@ -433,18 +449,18 @@ class RollingRestart:
             for name in to_restart[1:]:
                 self._nodes[name].state = State.REFUSED
 
-        consent_with_losses = replace(self._consent, losses=frozenset(objections))
+        risks_with_losses = replace(self._accepted_risks, losses=frozenset(refusals))
         advice = []
-        for name, node_objections in objections.items():
-            blocking = self._unaccepted(consent_with_losses, name, node_objections)
-            has_unconfirmed_loss = len(self._unaccepted(self._consent, name, node_objections)) > len(blocking)
+        for name, node_refusals in refusals.items():
+            blocking = self._unaccepted(risks_with_losses, name, node_refusals)
+            has_unconfirmed_loss = len(self._unaccepted(self._accepted_risks, name, node_refusals)) > len(blocking)
             if has_unconfirmed_loss:
                 advice.append(f"The restart of {name} loses data. To confirm it, add {confirmation(name)}")
             if blocking:
                 self._nodes[name].state = State.REFUSED
             # while a node is down or cut off, the caller names that as the cause instead
             if not absent:
-                advice.extend(self._advice(name, blocking, consent_with_losses, missing_options))
+                advice.extend(self._advice(name, blocking, risks_with_losses, missing_options))
 
         refused = self._in_state(State.REFUSED)
         if not refused:
@@ -453,45 +469,45 @@ class RollingRestart:
         return "\n".join(lines) + "\n"
 
     def _advice(
-        self, name: str, blocking: Sequence[Objection], consent: Consent, missing_options: Sequence[str]
+        self, name: str, blocking: Sequence[Objection], accepted_risks: Consent, missing_options: Sequence[str]
     ) -> Iterator[str]:
-        """Yield advice on the objections that block a node's restart, except those that ``--allow-pause`` removes.
+        """Yield advice on the refusals that block a node's restart, except those that ``--allow-pause`` removes.
 
         ``missing_options`` are those that the caller offers anyway. ``--allow-unknown`` is the last resort, and is
         mentioned only without them and without ``--system-key``.
         """
-        quorum_objections = [objection for objection in blocking if objection.ground is Ground.QUORUM]
-        if quorum_objections:
+        quorum_refusals = [refusal for refusal in blocking if refusal.ground is Ground.QUORUM]
+        if quorum_refusals:
             # all else follows from a lost quorum
-            blocking = quorum_objections
+            blocking = quorum_refusals
         suggests_allow_unknown = not missing_options and not self._session.options.system_key
-        with_pauses = replace(consent, pauses=True)
-        for objection in blocking:
-            if objection.ground is Ground.UNKNOWN and suggests_allow_unknown:
+        with_pauses = replace(accepted_risks, pauses=True)
+        for refusal in blocking:
+            if refusal.ground is Ground.UNKNOWN and suggests_allow_unknown:
                 yield _OPTION_COSTS["--allow-unknown"]
-            elif objection.advice and self._unaccepted(with_pauses, name, (objection,)):
-                yield f"{objection.advice}."
+            elif refusal.advice and self._unaccepted(with_pauses, name, (refusal,)):
+                yield f"{refusal.advice}."
 
-    def _confirm_losses(self, objections: Mapping[str, Sequence[Objection]]) -> Consent:
+    def _confirm_losses(self, refusals: Mapping[str, Sequence[Objection]]) -> Consent:
         """Ask for the name of each node that loses data, and mark it as refused without that.
 
-        Return the consent with the losses of all these nodes, so the caller must stop if one is refused.
+        Return the accepted risks with the losses of all these nodes, so the caller must stop if one is refused.
         """
-        consent = self._consent
-        for name, node_objections in objections.items():
-            # only losses remain unaccepted here: any other objection has ended the command already
-            if self._unaccepted(consent, name, node_objections):
+        accepted_risks = self._accepted_risks
+        for name, node_refusals in refusals.items():
+            # only losses remain unaccepted here: any other refusal has ended the command already
+            if self._unaccepted(accepted_risks, name, node_refusals):
                 if not self._session.dialogue.agrees_to_loss(f"Lose this data on {name}", name):
                     self._nodes[name].state = State.REFUSED
-                    self._tell(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
-                consent = replace(consent, losses=consent.losses | {name})
-        return consent
+                    self._print(f"The restart of {name} loses data. To confirm it, use {confirmation(name)}")
+                accepted_risks = replace(accepted_risks, losses=accepted_risks.losses | {name})
+        return accepted_risks
 
-    async def _restart(self, change: Change, consent: Consent, schedule: _Schedule) -> Result:
-        """Let the runner restart the pending nodes, and return the result."""
+    async def _restart(self, change: Change, accepted_risks: Consent, schedule: _Schedule) -> Result:
+        """Restart the pending nodes, mark each as restarted or failed, and return the result of the command."""
         session = self._session
         record = schedule.record
-        restarts = self._restarts(schedule.pending, record, consent)
+        restarts = self._restarts(schedule.pending, record, accepted_risks)
         first_steps, last_steps = key_steps(self._key_plan, session)
         work = restart_work(session, record.job.digest, schedule.pending, schedule.begun, self._options.command)
         missing_before = missing_accounts(session.report)
@@ -608,10 +624,10 @@ def _node_heading(cluster: Cluster, name: str, shell: NodeShell) -> str:
     return one_line(heading)
 
 
-def _objection_lines(objection: Objection) -> list[str]:
-    """Return an objection as indented lines of the plan. A loss of data names more of its streams and consumers."""
-    reason = objection.text
-    if objection.items:
-        limit = _MAX_LISTED_LOSSES if objection.ground is Ground.MEMORY else _MAX_LISTED_ITEMS
-        reason += f": {first_few(objection.items, limit)}"
+def _refusal_lines(refusal: Objection) -> list[str]:
+    """Return a refusal as indented lines of the plan. A loss of data names more of its streams and consumers."""
+    reason = refusal.text
+    if refusal.items:
+        limit = _MAX_LISTED_LOSSES if refusal.ground is Ground.MEMORY else _MAX_LISTED_ITEMS
+        reason += f": {first_few(refusal.items, limit)}"
     return wrapped(f"{one_line(reason)}.", "    ")

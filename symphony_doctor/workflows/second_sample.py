@@ -79,7 +79,7 @@ class Sampler(Struct, frozen=True):
         if is_interrupted or not request.is_live:
             return first
         if not suspected and not comparing_checks:
-            return first
+            return first  # nothing needs a second sample
 
         suspected_codes = {finding.code for finding in suspected}
         repeated_checks = [check for check in self.checks if check.code in suspected_codes]
@@ -102,7 +102,8 @@ class Sampler(Struct, frozen=True):
         third = await self._judge_after_pause(taken_at)
         if third is None:
             return replace(first, is_interrupted=True)
-        return replace(third, outcomes=tuple(with_passed(third.outcomes, outcomes, suspected, third.cluster)))
+        outcomes_with_notes = with_passed(third.outcomes, outcomes, suspected, third.cluster)
+        return replace(third, outcomes=tuple(outcomes_with_notes))
 
     def _findings_to_confirm(
         self, first: Judged, codes: Collection[str], sample_seconds: float
@@ -160,9 +161,13 @@ class Sampler(Struct, frozen=True):
             return await self._gather(request)
         servers_only = replace(request, read_data=False, read_logs=False, logs=(), load_balancers=(), walks_paths=False)
         second = await self._gather(servers_only)
-        kept = (observation for observation in first.observations if isinstance(observation, _FILE_OBSERVATIONS))
-        fresh = (observation for observation in second.observations if not isinstance(observation, _FILE_OBSERVATIONS))
-        return replace(second, observations=(*kept, *fresh))
+        earlier_files = (
+            observation for observation in first.observations if isinstance(observation, _FILE_OBSERVATIONS)
+        )
+        new_responses = (
+            observation for observation in second.observations if not isinstance(observation, _FILE_OBSERVATIONS)
+        )
+        return replace(second, observations=(*earlier_files, *new_responses))
 
 
 def _needed_evidence(checks: Iterable[Check], cluster: Cluster) -> set[Kind]:

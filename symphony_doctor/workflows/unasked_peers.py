@@ -1,4 +1,8 @@
-"""Peers that `run` reads through SSH unasked. One that fails after its login must not change the result either."""
+"""Peers that `run` reads through SSH although the user has not named them.
+
+If SSH fails on such a peer after its login, the diagnosis is repeated without it, so that the failure does not
+change the result.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +22,16 @@ _FAILURES: Final = SLOW_READS | {Reason.NO_CONNECTION, Reason.REMOTE_PERMISSION_
 
 
 def without_failed_peers(request: Request, report: Report, cluster: Cluster) -> Request | None:
-    """Return the request without the unasked peers that could not be read in full, or ``None``. Print their hosts."""
-    hosts = {
+    """Return the request without the unnamed peers whose files SSH could not read in full, and print their hosts.
+
+    Return ``None`` if no such peer has failed.
+    """
+    host_by_place = {
         node.place: node.host.host
         for node in request.directories
         if isinstance(node.host, SshHost) and node.host.is_unasked
     }
-    failed = {place: host for place, host in hosts.items() if _has_failed(place, report, cluster)}
+    failed = {place: host for place, host in host_by_place.items() if _has_failed(place, report, cluster)}
     if not failed:
         return None
     print_notice(f"Continuing without the files of {', '.join(failed.values())}: SSH could not read them all")
@@ -33,11 +40,13 @@ def without_failed_peers(request: Request, report: Report, cluster: Cluster) -> 
 
 
 def _has_failed(place: str, report: Report, cluster: Cluster) -> bool:
-    node = next((node for node in cluster.nodes if node.directory == place), None)
+    """Tell whether a timeout, a lost connection or a missing permission has cost files of the node at an SSH URL."""
+    nodes_at_place = (node for node in cluster.nodes if node.directory == place)
+    node = next(nodes_at_place, None)
     if node is None:
         return False
     missing = [node.nats_config] if isinstance(node.nats_config, Missing) else []
     for result in report.results:
         missing += (gap.missing for gap in result.gaps if gap.node == node.name)
-    # a failed request to the server has these reasons too
+    # a failed request to the server has these reasons too, so only those about a URL of SSH or a path count
     return any(why.reason in _FAILURES and why.where.startswith((SCHEME, "/")) for why in missing)

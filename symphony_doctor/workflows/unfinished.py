@@ -100,13 +100,13 @@ def _describe_fix(work: Work, report: Report, cluster: Cluster, journal: Path) -
 def _with_restore_points(work: Work, report: Report) -> Work:
     """Extend the work of a `fix` that starts nodes by the restore points (DL009) that it has left."""
     # the findings on single nodes are second copies, which no repair removes
-    kept = (reported for reported in report.findings if reported.finding.subject.kind == "cluster")
-    ids = tuple(reported.id for reported in kept if reported.code == "DL009")
-    if not ids or not work.nodes:
+    cluster_findings = (reported for reported in report.findings if reported.finding.subject.kind == "cluster")
+    restore_point_ids = tuple(reported.id for reported in cluster_findings if reported.code == "DL009")
+    if not restore_point_ids or not work.nodes:
         return work
     has_selection = any(argument.startswith("--select") for argument in work.arguments)
     arguments = (*work.arguments, "--select", "DL009") if has_selection else work.arguments
-    return replace(work, findings=(*work.findings, *ids), arguments=arguments)
+    return replace(work, findings=(*work.findings, *restore_point_ids), arguments=arguments)
 
 
 def _describe_stopped_nodes(work: Work, down: Sequence[str], cluster: Cluster, journal: Path) -> UnfinishedCommand:

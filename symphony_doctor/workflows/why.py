@@ -70,7 +70,7 @@ async def find_cause(
     async with node_hosts(request.directories, request.environment) as hosts:
         if listen:
             cluster = await observe(replace(request, read_logs=False), secrets, hosts)
-            complaint = _resolved(complaint, user, cluster)
+            complaint = _with_resolved_names(complaint, user, cluster)
             announce = partial(click.echo, err=True)
             await _inquire(
                 request, cluster, live, lambda inquiry: listen_to(inquiry, complaint, user, listen, announce)
@@ -81,7 +81,7 @@ async def find_cause(
         report, cluster = await diagnose_with_snapshot(
             diagnosis_request, checks, secrets, problems=problems, stoppable=True, hosts=hosts, confirms=True
         )
-        complaint = _resolved(complaint, user, cluster)
+        complaint = _with_resolved_names(complaint, user, cluster)
         # search the logs for an unknown error, and for one whose text always has the same cause (`is_exact`)
         is_unknown_error = not error.text
         if complaint.error and (error.is_exact or is_unknown_error):
@@ -97,7 +97,8 @@ async def find_cause(
             report = replace(report, is_interrupted=True)
             live = LiveEvidence(lacking=Missing.of(Reason.INTERRUPTED))
     context = RequestContext(complaint, error, cluster, report, live)
-    return await _result(context, request, replace(given, error=secrets.redact(given.error)), user)
+    masked_complaint = replace(given, error=secrets.redact(given.error))
+    return await _result(context, request, masked_complaint, user)
 
 
 def _reason_for_no_live_evidence(request: Request) -> Missing:
@@ -145,7 +146,7 @@ async def _inquire(
         return is_interrupted
 
 
-def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) -> Complaint:
+def _with_resolved_names(complaint: Complaint, user: Credentials | None, cluster: Cluster) -> Complaint:
     """Return the complaint with its account's public key in place of the name, and with its other names completed.
 
     The account of the ``user`` from ``--as`` has priority. An unknown name stays. Raises ``UsageError`` if the name is
@@ -163,7 +164,8 @@ def _resolved(complaint: Complaint, user: Credentials | None, cluster: Cluster) 
         return replace(complaint, account=user.account).resolved(cluster)
     if len(matching_keys) > 1:
         raise UsageError(f"--account: several accounts have the name {name}. Use a key: {' '.join(matching_keys[:5])}")
-    return replace(complaint, account=matching_keys[0] if matching_keys else name).resolved(cluster)
+    account = matching_keys[0] if matching_keys else name
+    return replace(complaint, account=account).resolved(cluster)
 
 
 async def _result(context: RequestContext, request: Request, given: Complaint, user: Credentials | None) -> Result:
@@ -176,24 +178,23 @@ async def _result(context: RequestContext, request: Request, given: Complaint, u
     causes = [
         cause if cause.code else replace(cause, id=f"request-{number}") for number, cause in enumerate(answer.causes, 1)
     ]
-    if answer.failed and causes[0].code:
+    has_check_found_cause = answer.failed and causes[0].code
+    report = _with_separate_restarts(context.report, context.cluster, request)
+    if has_check_found_cause:
         # plan before the report is reduced: all findings decide how `fix` selects one of them
-        report = await with_feasible_commands(
-            _with_own_restarts(context.report, context.cluster, request), context.cluster, request
-        )
+        report = await with_feasible_commands(report, context.cluster, request)
     else:
-        report = with_next_command(
-            _with_own_restarts(context.report, context.cluster, request), context.cluster, request
-        )
+        report = with_next_command(report, context.cluster, request)
     roots, related = _roots_and_related(causes, report)
-    roots = _as_shown(roots, answer)
+    roots = _roots_for_display(roots, answer)
     related = [_without_fix(reported) for reported in related]
     is_meaning_shown = any(cause.finding.title == context.error.cause for cause in causes)
+    meaning = "" if is_meaning_shown or answer.contradicts_error else context.error.meaning
     return Result(
         complaint=replace(context.complaint, account=context.account_name()),
         answer=answer,
         report=replace(report, findings=(*roots, *related)),
-        meaning="" if is_meaning_shown or answer.contradicts_error else context.error.meaning,
+        meaning=meaning,
         other_problems=_count_other_problems(report, roots, request),
         next_step=_next_step(replace(context, report=report), request, given, user),
         old_release=old_patch_release(context.cluster),
@@ -214,18 +215,23 @@ def _roots_and_related(
     return roots, related
 
 
-def _as_shown(roots: list[ReportedFinding], answer: Answer) -> list[ReportedFinding]:
-    """Add the explaining setting to the first root cause. Only the root of a failing link keeps its offer of `fix`."""
+def _roots_for_display(roots: list[ReportedFinding], answer: Answer) -> list[ReportedFinding]:
+    """Return the root causes as the answer shows them. The first one also names the setting that explains it.
+
+    Only the first one keeps its offer of `fix`, and only if a link of the request has failed and the repair deletes no
+    data.
+    """
     if not roots:
         return []
     first, *others = roots
     if answer.setting:
-        first = replace(
-            first, finding=replace(first.finding, detail=f"{first.finding.detail} {answer.setting}".strip())
-        )
+        detail = f"{first.finding.detail} {answer.setting}".strip()
+        first = replace(first, finding=replace(first.finding, detail=detail))
     # a repair that deletes data needs a decision, which one failing request cannot justify
     is_destructive = any(remedy.risk is Risk.DESTRUCTIVE for remedy in first.finding.remedies[:1])
-    return [first if answer.failed and not is_destructive else _without_fix(first), *map(_without_fix, others)]
+    if not answer.failed or is_destructive:
+        first = _without_fix(first)
+    return [first, *map(_without_fix, others)]
 
 
 def _without_fix(reported: ReportedFinding) -> ReportedFinding:
@@ -255,7 +261,7 @@ def _sole_credentials_file(cluster: Cluster, request: Request, user: Credentials
     return user.label
 
 
-def _with_own_restarts(report: Report, cluster: Cluster, request: Request) -> Report:
+def _with_separate_restarts(report: Report, cluster: Cluster, request: Request) -> Report:
     """Give each remedy its own restart. In `run` several findings share one, but `why` shows only the first."""
     if not any(_shares_restart(reported) for reported in report.findings):
         return report
