@@ -78,6 +78,10 @@ class RepairAccess(Struct, frozen=True):
         """Return the nodes whose symphony.config holds a seed that signs users of an account, or that derives one."""
         return [node for node, _ in self.holders(seeds_needed(account, cluster), cluster)]
 
+    def nodes_with_operator_seed(self, cluster: Cluster) -> list[Node]:
+        """Return the nodes whose symphony.config contains a seed that may sign the JWTs of accounts."""
+        return [node for node, _ in self.holders(trusted_signers(cluster), cluster)]
+
     async def signer(self, account: str, cluster: Cluster) -> str:
         """Return a seed that signs users of an account. Raises ``RepairRefused`` if no node has one."""
         token = newest_token(account, cluster)
@@ -91,17 +95,16 @@ class RepairAccess(Struct, frozen=True):
         raise RepairRefused(missing_credentials(account, cluster))
 
     def can_make_key(self, account: str, cluster: Cluster) -> bool:
-        """Tell whether the account can get a temporary signing key."""
+        """Tell whether the account can get a temporary signing key. The system account cannot."""
+        # ``makes_keys`` is the user's permission, as given by --temporary-keys
+        return self.makes_keys and account != system_account(cluster) and self.can_edit_accounts(cluster)
+
+    def can_edit_accounts(self, cluster: Cluster) -> bool:
+        """Tell whether the repair can sign a changed JWT with the operator's seed, and push it as a system user."""
         system = system_account(cluster)
-        # the user's permission, as given by --temporary-keys
-        if not self.makes_keys:
+        if system is None or not self.has_key(system, cluster):
             return False
-        if system is None or system == account:
-            return False
-        # a system user pushes the changed JWT, and a seed of the operator signs it
-        if not self.has_key(system, cluster):
-            return False
-        return bool(self.holders(trusted_signers(cluster), cluster))
+        return bool(self.nodes_with_operator_seed(cluster))
 
     def holders(self, keys: frozenset[str], cluster: Cluster) -> list[tuple[Node, frozenset[str]]]:
         """Return each node whose symphony.config contains seeds of ``keys``, with the keys that it has seeds for.
@@ -110,15 +113,15 @@ class RepairAccess(Struct, frozen=True):
         """
         if not self.uses_seeds:
             return []
-        holders = []
+        nodes_and_keys = []
         for node in cluster.nodes:
             config = node.symphony_config
             if not self.has_files(node.name) or not isinstance(config, Seen):
                 continue
-            held_keys = frozenset(seed.public_key for seed in config.value.seeds) & keys
-            if held_keys:
-                holders.append((node, held_keys))
-        return holders
+            keys_with_seed = frozenset(seed.public_key for seed in config.value.seeds) & keys
+            if keys_with_seed:
+                nodes_and_keys.append((node, keys_with_seed))
+        return nodes_and_keys
 
     async def read(self, node: str, path: str, limit: int = _MAX_CONFIG_BYTES) -> bytes | None:
         """Read a file of a node; ``None`` if it cannot be read. Raises ``NodeFailed``.
@@ -131,7 +134,10 @@ class RepairAccess(Struct, frozen=True):
         return None if isinstance(content, Missing) else content.value
 
     async def account_files(self, account: str, nodes: Iterable[Node]) -> list[bytes]:
-        """Read the files of some nodes that can contain an account's JWT: the resolver's file and nats.config."""
+        """Read the files of some nodes that can contain an account's JWT: the resolver's file and nats.config.
+
+        Nodes whose files cannot be reached are skipped. A file that cannot be read has an empty content.
+        """
         contents = []
         for node in nodes:
             if not self.has_files(node.name):
@@ -216,7 +222,11 @@ def endpoints_of(cluster: Cluster, repair_access: RepairAccess) -> list[Endpoint
 
 
 def _endpoint_of(node: Node, url: str, repair_access: RepairAccess) -> Endpoint:
-    """Return how to connect to a node: with TLS if its greeting requires that, and by port forwarding for a pod."""
+    """Return how to connect to a node at ``url``.
+
+    The connection uses TLS if the server's greeting (its INFO line) requires that. A pod is reached by port
+    forwarding.
+    """
     greeting = node.greeting.value if isinstance(node.greeting, Seen) else None
     requires_tls = greeting is not None and greeting.tls_required
     is_tls_first = greeting is not None and greeting.tls_first

@@ -165,16 +165,11 @@ class AccountLogins:
         """
         if account in self._given_credentials:
             return None
-        # the earlier consent to a lasting key covers a temporary one in its place
+        # the user has permitted a lasting key before, which also covers a temporary one in its place
         may_add_key = self._makes_keys or account in self._accounts_with_lasting_key
         if not may_add_key or not self._operator_seeds:
             return None
-
-        async def renew() -> Credentials:
-            seed = await self.restore_signer(system, account, servers)
-            return temporary_user(Access(account, _API_SUBJECTS), seed, time.time(), self._lifetime)
-
-        return renew
+        return partial(self.log_in_again, system, Access(account, _API_SUBJECTS), servers)
 
     async def signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str | None:
         """Return a seed that signs users of the account. If none is available, add a signing key to the account's JWT.
@@ -187,28 +182,33 @@ class AccountLogins:
         """
         async with self._editing(system, account) as edit:
             jwt_copies = await edit.read()
-            # a salt marks a lasting key, which permits `renewal` to add a key later
+            # only a JWT with a lasting key has a salt; for such an account, `renewal` may add a key later
             if any(jwt.key_salt for jwt in jwt_copies.jwts()):
                 self._accounts_with_lasting_key.add(account)
             if seed := self._existing_signer(jwt_copies):
                 return seed
-            can_add_key = self._makes_keys and self._operator_seeds and any(jwt_copies.held)
+            has_server_jwt = any(jwt_copies.held)
+            can_add_key = self._makes_keys and self._operator_seeds and has_server_jwt
             if not can_add_key:
                 return None
             return await self._add_key(edit, jwt_copies, servers, lasts=lasts)
 
-    async def restore_signer(self, system: JetStream, account: str, servers: int, *, lasts: bool = False) -> str:
-        """Return a valid seed after the servers rejected a login. Add a key if needed. Raises ``RequestFailed``.
+    async def log_in_again(
+        self, system: JetStream, access: Access, servers: int, *, lasts: bool = False
+    ) -> Credentials:
+        """Return a new user for ``access`` after the servers have rejected a login. Raises ``RequestFailed``.
 
-        With ``lasts``, a new key stays for later commands; otherwise the caller must remove it. At least ``servers``
-        servers must return the account's JWT to the ``system`` client.
+        If the account's JWT accepts no available seed any more, add a signing key to it. With ``lasts``, that key stays
+        for later commands; otherwise the caller must remove it. At least ``servers`` servers must return the account's
+        JWT to the ``system`` client.
         """
-        async with self._editing(system, account) as edit:
+        async with self._editing(system, access.account) as edit:
             jwt_copies = await edit.read()
             jwt_copies.require_all(servers)
-            if seed := self._existing_signer(jwt_copies):
-                return seed
-            return await self._add_key(edit, jwt_copies, servers, lasts=lasts)
+            seed = self._existing_signer(jwt_copies)
+            if not seed:
+                seed = await self._add_key(edit, jwt_copies, servers, lasts=lasts)
+        return temporary_user(access, seed, time.time(), self._lifetime)
 
     async def _add_key(self, edit: AccountEdit, jwt_copies: Copies, min_servers: int, *, lasts: bool) -> str:
         """Add a lasting or a temporary signing key to the account's JWT on all servers, and return its seed.

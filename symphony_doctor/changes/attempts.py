@@ -1,4 +1,4 @@
-"""The journal's record of remedies that `fix` has applied, and whose findings have stayed."""
+"""The journal's record of remedies that `fix` has applied without removing their findings."""
 
 from __future__ import annotations
 
@@ -17,20 +17,28 @@ ACTION: Final = "remedy.result"
 
 
 def record_ineffective(journal: Journal, finding_id: str, title: str, key: str) -> None:
-    """Write that the remedy with a ``title`` and an ``attempt_key`` did not help. Raises ``JournalError``."""
+    """Write to the journal that a remedy did not remove its finding. Raises ``JournalError``.
+
+    ``title`` is that of the remedy, and ``key`` is its ``attempt_key``.
+    """
     record = journal.step(f"result-{secrets.token_hex(3)}", ACTION, title, attempt=key)
     journal.append(replace(record.entry(INEFFECTIVE, f"{finding_id} has stayed"), finding=finding_id))
 
 
 def read_ineffective(directory: Path) -> dict[str, dict[str, str]]:
-    """Return the times of the last day's attempts, by finding and key. An unreadable journal has none."""
+    """Return when remedies were applied in vain during the last day, by the finding's ID and the ``attempt_key``.
+
+    ``directory`` is that of the journal. If the journal cannot be read, the result is empty.
+    """
     try:
-        entries = Journal(directory, lambda _: ()).entries(containing=ACTION.encode())
+        entries = Journal(directory, leaks=lambda _: ()).entries(containing=ACTION.encode())
     except InputError:
         return {}
-    since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - DAY))
-    times: dict[str, dict[str, str]] = {}
+    # times in this format can be compared as text
+    one_day_ago = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - DAY))
+    times_by_finding: dict[str, dict[str, str]] = {}
     for entry in entries:
-        if entry.action == ACTION and entry.at >= since:
-            times.setdefault(entry.finding, {})[entry.parameters.get("attempt", "")] = entry.at
-    return times
+        if entry.action == ACTION and entry.at >= one_day_ago:
+            attempt_key = entry.parameters.get("attempt", "")
+            times_by_finding.setdefault(entry.finding, {})[attempt_key] = entry.at
+    return times_by_finding

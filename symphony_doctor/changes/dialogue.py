@@ -125,7 +125,10 @@ class Dialogue(Struct, frozen=True):
         return self.ask(question) == name
 
     def ask(self, question: str) -> str:
-        """Print a question, and return the answer. Raises ``click.Abort`` at the end of the input."""
+        """Print a question on standard error, and return the line that the user types, without surrounding whitespace.
+
+        Raises ``click.Abort`` at the end of the input.
+        """
         prompt = wrapped_for(sys.stderr, self._clean(question).rstrip())
         erase_wait_line()
         click.echo(f"{prompt} ", nl=False, err=True)

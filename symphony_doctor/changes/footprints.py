@@ -1,4 +1,4 @@
-"""Finds the node of a shell in the evidence, with the store and the ports of its server."""
+"""Finds the node of a shell in a snapshot, and the resources of its server: the store, the ports and the log file."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.lookup import hangs
 from symphony_doctor.model.units import found_unit, outside_process
-from symphony_doctor.operations.processes import Footprint
+from symphony_doctor.operations.processes import ServerResources
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.sources.remote.host import split_location
 
 
 def node_at(cluster: Cluster, shell: NodeShell) -> Node | None:
-    """Return the node with the directory of a shell. Its name can change with its nats.config."""
+    """Return the node of a shell, or ``None``. It is found by its directory, because an edit can change its name."""
     return next((node for node in cluster.nodes if node.directory == shell.place.place), None)
 
 
@@ -34,29 +34,46 @@ def store_of(shell: NodeShell, node: Node) -> str:
     return shell.data_path(f"{config.jetstream.store_dir.value}/jetstream")
 
 
-def footprint_in(cluster: Cluster, shell: NodeShell) -> Footprint:
-    """Return the store and the ports that only the server of this node can have."""
+def server_resources_in(cluster: Cluster, shell: NodeShell) -> ServerResources:
+    """Return the store, the ports and the log file by which the server process of a node can be recognised.
+
+    A process that still uses this store or one of these ports shows that the server has not ended. So the result omits
+    those that another process could use too. It is empty if the snapshot does not have the node.
+    """
     node = node_at(cluster, shell)
     if node is None:
-        return Footprint()
-    neighbours = [other for other in cluster.nodes if other is not node and _share_host(node, other)]
-    footprint = _configured(shell, node).without(_configured(shell, other) for other in neighbours)
-    # any other service command is the operator's own way to stop this server
-    if shell.service_command("stop").removeprefix("sudo ") == f"systemctl stop {found_unit(node)}":
-        footprint = replace(footprint, outside_process=outside_process(node))
+        return ServerResources()
+    nodes_on_same_host = [other for other in cluster.nodes if other is not node and _share_host(node, other)]
+    resources = _configured_resources(shell, node)
+    resources = resources.without(_configured_resources(shell, other) for other in nodes_on_same_host)
+
+    # systemd cannot stop a server that was started by hand, so note its PID.
+    # Any other service command is the operator's own way to stop this server.
+    is_stopped_by_unit = shell.service_command("stop").removeprefix("sudo ") == f"systemctl stop {found_unit(node)}"
+    if is_stopped_by_unit:
+        resources = replace(resources, outside_process=outside_process(node))
+
+    # the ports of a separate network namespace are not those of the host
     has_own_network = isinstance(node.instance, Seen) and node.instance.value.has_own_network
     # a node can be down just because another program has its port
-    if has_own_network or (node.is_down and not hangs(node)):
-        return replace(footprint, ports=frozenset())
-    return footprint
+    may_have_lost_port = node.is_down and not hangs(node)
+    if has_own_network or may_have_lost_port:
+        return replace(resources, ports=frozenset())
+    return resources
 
 
-def _configured(shell: NodeShell, node: Node) -> Footprint:
-    store = (node.store.value.real_path or node.store.value.path) if isinstance(node.store, Seen) else ""
-    return Footprint.of(shell, config_of(node), store)
+def _configured_resources(shell: NodeShell, node: Node) -> ServerResources:
+    """Return the store of a node, with the ports and the log file that its nats.config names."""
+    store = ""
+    if isinstance(node.store, Seen):
+        store = node.store.value.real_path or node.store.value.path
+    return ServerResources.of(shell, config_of(node), store)
 
 
 def _share_host(node: Node, other: Node) -> bool:
+    """Tell whether the directories of two nodes are known to be on the same host."""
     if node.directory is None or other.directory is None:
         return False
-    return split_location(node.directory)[0] == split_location(other.directory)[0]
+    host, _ = split_location(node.directory)
+    other_host, _ = split_location(other.directory)
+    return host == other_host

@@ -3,8 +3,8 @@
 Such a server learns of a stream before its consumers, and drops the messages that it copies in between (stream.go,
 ``noInterest``). Its replica then counts as current. If it leads the stream or a consumer, these messages are lost.
 
-So the streams are held at limits retention until the server has their consumers, as they are during a scaling. They
-carry the same mark, which JS022 reports after an interruption. What cannot be held is left to JS016.
+So the streams are switched to limits retention until the server has their consumers, as during a scaling. They get the
+same metadata key, which JS022 reports after an interruption. JS016 reports losses in streams that were not switched.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def may_start_empty(node: Node) -> bool:
     return has_lost_store(node) or (isinstance(meta, Missing) and meta.reason is Reason.DATA_NOT_FOUND)
 
 
-class InterestHold(Struct, frozen=True):
+class InterestProtection(Struct, frozen=True):
     """The protection of a ``cluster`` while the replicas of some ``servers`` that are down begin again empty.
 
     It never prevents a start: its failures are warnings.
@@ -67,94 +67,121 @@ class InterestHold(Struct, frozen=True):
 
     @asynccontextmanager
     async def around(self) -> AsyncIterator[None]:
-        """Hold the streams for a block that starts or replaces the servers, and until the new replicas are safe."""
+        """Give the interest streams at risk limits retention during a block that starts or replaces the servers.
+
+        Afterwards, wait until the new replicas have the consumers, and restore interest retention. After a failure of
+        the block, do not wait. After an interrupt, the streams keep limits retention.
+        """
         streams = [stream for stream in self.cluster.streams if self._is_at_risk(stream)]
         is_any_up = any(node.is_up for node in self.cluster.nodes)
-        held = await self._hold(streams) if streams and is_any_up else []
+        switched = await self._switch_to_limits(streams) if streams and is_any_up else []
         try:
             yield
         except FAILURES:
-            await self._release(held, seconds=0.0)
+            await self._restore_retention(switched, seconds=0.0)
             raise
-        await self._release(held, _ARRIVAL_SECONDS)
+        await self._restore_retention(switched, _ARRIVAL_SECONDS)
 
     def _is_at_risk(self, stream: Stream) -> bool:
         """Tell whether a stream has or had interest retention, and may have a replica on one of the servers."""
-        mark = mark_in(stream.config)
-        is_interest = setting(stream.config, "retention") == "interest" or (mark is not None and mark.is_held)
+        scaling_note = mark_in(stream.config)
+        was_switched = scaling_note is not None and scaling_note.is_held
+        is_interest = setting(stream.config, "retention") == "interest" or was_switched
         if not is_interest or stream.config.num_replicas <= 1:
             return False
-        return not stream.by_leader or not _followers(stream).isdisjoint(map(peer_id, self.servers))
+        if not stream.by_leader:
+            return True  # only the leader's report shows where the replicas are
+        return not _follower_ids(stream).isdisjoint(map(peer_id, self.servers))
 
-    async def _hold(self, streams: list[Stream]) -> list[Stream]:
-        """Hold the streams that it can, and warn of the others. Return those that may be held now."""
-        reachable = [stream for stream in streams if stream.by_leader and self._can_change(stream)]
-        held = []
-        if reachable:
-            self.dialogue.tell(f"Hold {plural(len(reachable), 'interest stream')} at limits retention meanwhile ...")
-            held = await self._change_each(reachable, evacuation.hold_stream)
-        if held and not await self._put_into_snapshot():
-            held = []
-        if unprotected := [stream.name for stream in streams if stream not in held]:
+    async def _switch_to_limits(self, streams: list[Stream]) -> list[Stream]:
+        """Switch interest streams to limits retention, and warn of those that stay unprotected.
+
+        A stream needs a leader, and a login to its account. Return all streams for which the switch was tried, because
+        a request that has failed may still have taken effect.
+        """
+        changeable = [stream for stream in streams if stream.by_leader and self._can_change(stream)]
+        protected = []
+        if changeable:
+            self.dialogue.tell(f"Hold {plural(len(changeable), 'interest stream')} at limits retention meanwhile ...")
+            protected = await self._change_each(changeable, evacuation.hold_stream)
+        # an empty server that replays the meta log begins with the former retention, unless a snapshot has the new one
+        if protected and not await self._put_into_snapshot():
+            protected = []
+        if unprotected := [stream.name for stream in streams if stream not in protected]:
             self.dialogue.warn(
                 f"New replicas can lack messages of these interest streams: {first_few(unprotected, 3)}. "
                 f"Check with {doctor_command('run')} before you restart another node"
             )
-        return reachable
+        return changeable
 
     def _can_change(self, stream: Stream) -> bool:
+        """Tell whether the doctor can log in to both the account of a stream and the system account."""
         accounts = (stream.account, system_account(self.cluster) or "")
         return all(self.keys.repair_access.can_log_in(account, self.cluster) for account in accounts)
 
     async def _put_into_snapshot(self) -> bool:
-        """Change the meta leader, whose successor writes a snapshot. The log would begin with the former retention."""
+        """Change the meta leader, whose successor writes a snapshot with the new retention. Return true if done."""
         with suppress(*FAILURES):
             async with self.keys.clients(self.cluster) as clients:
                 return await renew_meta_leader(await clients.system(META_SUBJECTS))
         return False
 
-    async def _release(self, streams: list[Stream], seconds: float) -> None:
-        """Wait for the new replicas, and give the streams their retention back, unless a replica lacks consumers."""
+    async def _restore_retention(self, streams: list[Stream], seconds: float) -> None:
+        """Give streams their interest retention back once all their replicas have the consumers.
+
+        Wait for that at most ``seconds``. The other streams keep limits retention, with a warning.
+        """
         if not streams:
             return
-        safe: list[Stream] = []
+        with_consumers: list[Stream] = []
         with suppress(*FAILURES):
             async with self.dialogue.waiting("until the new replicas have the consumers"):
-                safe = await self._wait_for_consumers(streams, seconds)
-        released = await self._change_each(safe, evacuation.release_stream)
-        if left := [stream.name for stream in streams if stream not in released]:
+                with_consumers = await self._wait_for_consumers(streams, seconds)
+        restored = await self._change_each(with_consumers, evacuation.release_stream)
+        if unrestored := [stream.name for stream in streams if stream not in restored]:
             self.dialogue.warn(
-                f"These streams can still have limits retention: {first_few(left, 3)}. "
+                f"These streams can still have limits retention: {first_few(unrestored, 3)}. "
                 f"When all nodes are up, {doctor_command('fix')} gives them interest retention again"
             )
 
     async def _wait_for_consumers(self, streams: list[Stream], seconds: float) -> list[Stream]:
-        """Return the streams whose replicas all have their consumers, when the new ones exist or the time is over."""
-        running = [node for node in self.cluster.nodes if node.is_up]
-        present_peers = {peer_id(node.peer_name) for node in running}
-        present_peers.update(map(peer_id, self.servers))
-        safe: list[Stream] = []
+        """Wait until the new replicas of some streams exist, and all replicas have the consumers of their stream.
+
+        The wait also ends after ``seconds``, or if a started process has exited. Return the streams whose replicas all
+        had the consumers in the last sample.
+        """
+        running_nodes = [node for node in self.cluster.nodes if node.is_up]
+        # the peers that run now, and those that are starting
+        expected_peers = {peer_id(node.peer_name) for node in running_nodes}
+        expected_peers.update(map(peer_id, self.servers))
+        with_consumers: list[Stream] = []
         async with self.keys.clients(self.cluster) as clients:
             system = await clients.system(ledger.SYSTEM_SUBJECTS)
-            servers = ledger.Servers(system, len(running) + len(self.servers), _RESPONSE_SECONDS)
+            servers = ledger.Servers(system, len(running_nodes) + len(self.servers), _RESPONSE_SECONDS)
             async for _ in poll(seconds, every=0.5):
-                copies = await _read_copies(servers, {stream.account for stream in streams})
-                safe = []
-                are_all_there = True
+                replicas_by_stream = await _read_replicas(servers, {stream.account for stream in streams})
+                with_consumers = []
+                is_complete = True
                 for stream in streams:
-                    replicas = copies.get((stream.account, stream.name), [])
+                    replicas = replicas_by_stream.get((stream.account, stream.name), [])
+                    peers_staying_down = _follower_ids(stream) - expected_peers
+                    if len(replicas) < stream.config.num_replicas - len(peers_staying_down):
+                        is_complete = False
                     if _have_consumers(replicas):
-                        safe.append(stream)
-                    staying_down = _followers(stream) - present_peers
-                    are_all_there &= len(replicas) >= stream.config.num_replicas - len(staying_down)
-                if (are_all_there and len(safe) == len(streams)) or await self.has_failed():
+                        with_consumers.append(stream)
+                    else:
+                        is_complete = False
+                if is_complete or await self.has_failed():
                     break
-        return safe
+        return with_consumers
 
     async def _change_each(
         self, streams: list[Stream], change: Callable[[JetStream, str], Awaitable[None]]
     ) -> list[Stream]:
-        """Apply a change with one login for each account, and return the streams for which it has succeeded."""
+        """Call ``change`` for each stream, with a client of its account and its name. Each account needs one login.
+
+        Failures are ignored. Return the streams for which the change has succeeded.
+        """
         changed: list[Stream] = []
 
         async def change_stream(client: JetStream, stream: Stream) -> None:
@@ -162,25 +189,25 @@ class InterestHold(Struct, frozen=True):
                 await change(client, stream.name)
                 changed.append(stream)
 
-        async def change_account(batch: list[Stream]) -> None:
+        async def change_account(account: str) -> None:
             with suppress(*FAILURES):
-                async with clients.client(Access(batch[0].account, scaling.subjects("*"))) as client:
-                    await for_each(partial(change_stream, client), batch)
+                async with clients.client(Access(account, scaling.subjects("*"))) as client:
+                    await for_each(partial(change_stream, client), streams_by_account[account])
 
-        batches = by_key((stream.account, stream) for stream in streams)
+        streams_by_account = by_key((stream.account, stream) for stream in streams)
         async with self.keys.clients(self.cluster) as clients:
-            await for_each(change_account, batches.values(), _ACCOUNTS_AT_ONCE)
+            await for_each(change_account, streams_by_account, _ACCOUNTS_AT_ONCE)
         return changed
 
 
-def _followers(stream: Stream) -> set[str]:
+def _follower_ids(stream: Stream) -> set[str]:
     """Return the ids of the peers that follow the leader of a stream."""
     replicas = stream.state.replicas if stream.state else ()
     return {replica.peer or peer_id(replica.name) for replica in replicas}
 
 
-async def _read_copies(servers: ledger.Servers, accounts: Collection[str]) -> dict[tuple[str, str], list[StreamInfo]]:
-    """Return what each server stores, by account and stream name."""
+async def _read_replicas(servers: ledger.Servers, accounts: Collection[str]) -> dict[tuple[str, str], list[StreamInfo]]:
+    """Ask all servers for the streams of some accounts. Return the replicas of each, by account and stream name."""
     pairs = []
     for account, by_server in zip(accounts, await for_each(servers.streams, accounts), strict=True):
         for streams in by_server.values():
@@ -189,11 +216,16 @@ async def _read_copies(servers: ledger.Servers, accounts: Collection[str]) -> di
 
 
 def _have_consumers(replicas: list[StreamInfo]) -> bool:
-    """Tell whether each replica of a stream has all replicated consumers. False while the stream's peers change."""
-    replicated: set[str] = set()
+    """Tell whether each replica of a stream has all replicated consumers that any of the replicas reports.
+
+    The answer is false without replicas, and while the peers of the stream change.
+    """
+    replicated_consumers: set[str] = set()
     for replica in replicas:
-        replicated.update(consumer.name for consumer in replica.consumer_detail if consumer.members > 1)
+        replicated_consumers.update(consumer.name for consumer in replica.consumer_detail if consumer.members > 1)
     for replica in replicas:
-        if replica.cluster.desired or replicated - {consumer.name for consumer in replica.consumer_detail}:
+        are_peers_changing = bool(replica.cluster.desired)
+        missing_consumers = replicated_consumers - {consumer.name for consumer in replica.consumer_detail}
+        if are_peers_changing or missing_consumers:
             return False
     return bool(replicas)

@@ -189,7 +189,12 @@ class Journal:
             synchronise(self.directory)
 
     def entries(self, containing: bytes = b"") -> tuple[JournalEntry, ...]:
-        """Read the complete entries whose lines contain a text, oldest first. Raises ``InputError``."""
+        """Read the entries of the journal, oldest first. A journal that does not exist has none.
+
+        With ``containing``, only the lines with these bytes are decoded. Incomplete lines are skipped. Raises
+        ``InputError``
+        if the file cannot be read, or if a newer release has written a line.
+        """
         content = read_file(self.path, _MAX_BYTES)
         if isinstance(content, Missing):
             if content.is_absence:
@@ -201,7 +206,8 @@ class Journal:
                 continue
             try:
                 # a newer line cannot be skipped: an undo could then restore a state that this line has replaced
-                if msgspec.json.decode(line, type=_Versioned).version > VERSION:
+                line_version = msgspec.json.decode(line, type=_Versioned).version
+                if line_version > VERSION:
                     raise InputError(f"{self.path} is from a newer symphony-doctor. Use that version for this journal")
                 entries.append(msgspec.json.decode(line, type=JournalEntry))
             except NOT_JSON:
@@ -210,7 +216,10 @@ class Journal:
         return tuple(entries)
 
     def keep(self, content: bytes) -> Path:
-        """Store a backup of a file under its digest, and return the path. Raises ``LeakError`` if it has a secret."""
+        """Store a backup of a file's content next to the journal, named by its SHA-256, and return the path.
+
+        Raises ``LeakError`` if the content has a secret, and ``JournalError`` if it cannot be written.
+        """
         if self._find_secrets(content.decode("utf-8", "replace")):
             raise LeakError("cannot keep a copy of the file: it contains a secret")
         folder = self.directory / KEPT

@@ -50,13 +50,13 @@ async def remove(entry: journals.JournalEntry, session: ChangeSession) -> str:
     if cost_lines and not session.dialogue.agrees("Continue?"):
         raise RepairRefused("it was not confirmed")
 
-    up_nodes = [node for node in cluster.nodes if node.is_up]
+    server_count = sum(1 for node in cluster.nodes if node.is_up)
     failures = []
     async with session.keys.clients(cluster) as clients:
-        logins, client = await clients.open()
+        logins, system_client = await clients.open()
         for account in accounts:
             try:
-                await logins.remove_lasting_key(client, account, len(up_nodes))
+                await logins.remove_lasting_key(system_client, account, server_count)
             except FAILURES as error:
                 failures.append(str(error))
     if failures:

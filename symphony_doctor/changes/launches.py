@@ -15,7 +15,7 @@ _MAX_LINE_CHARACTERS: Final = 300
 
 
 class StoppedNode(NamedTuple):
-    """A node that ran until a command stopped or restarted it, with the costs that the user had accepted."""
+    """A node that ran until a command stopped or restarted it. ``consent`` has the risks that the user accepted."""
 
     shell: NodeShell
     consent: Consent
@@ -36,14 +36,14 @@ class Launches:
         """the nodes whose last start has failed before they were up"""
 
     def note(self, cluster: Cluster) -> None:
-        """Forget the starts of the nodes that are up."""
+        """Forget the pending and the failed starts of the nodes that are up in a new snapshot."""
         for node in cluster.nodes:
             if node.is_up:
                 self.starting.pop(node.directory, None)
                 self.failed.discard(node.directory)
 
     async def running(self) -> set[str | None]:
-        """Return the nodes that are not up yet, except those whose process has exited."""
+        """Return the directories of the started nodes that are not up yet, except those whose process has exited."""
         return {place for place, launch in self.starting.items() if not await launch.has_exited()}
 
     async def require_running(self) -> None:

@@ -98,7 +98,9 @@ def _other_running_servers(cluster: Cluster, node: Node) -> set[str]:
 def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> Iterator[Lead]:
     """Yield the streams, the consumers and the meta group that a node leads, each with its possible successors.
 
-    ``running_servers`` are the names of the other servers that are up.
+    A successor is a follower that is in sync, or for a consumer one that responds. ``running_servers`` are the names
+    of
+    the other servers that are up.
     """
     server = node.peer_name
     yield from _streams_led_by(cluster, server, running_servers)
@@ -166,7 +168,11 @@ def _stalled_streams(cluster: Cluster, problems: str, servers: set[str]) -> Iter
 
 
 def _stalled_consumers(cluster: Cluster, problems: str, servers: set[str]) -> Iterator[Lead]:
-    """Yield the consumers named in a health check's ``problems`` that have a leader and a successor in ``servers``."""
+    """Yield the consumers that are named in ``problems``, the text of a node's health check.
+
+    ``servers`` are the other running servers. One of them must lead the consumer, and another must be able to take
+    over.
+    """
     for node in cluster.nodes:
         if not isinstance(node.jetstream, Seen):
             continue

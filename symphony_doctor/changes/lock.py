@@ -1,4 +1,4 @@
-"""Directory locks that allow one repair at a time. They name their holder and end with its process."""
+"""Directory locks that allow one repair at a time. They name their owner, and end with its process."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _EXPIRY_SECONDS = 60.0
 def locked(folders: Iterable[Path]) -> Iterator[None]:
     """Hold the lock of each folder: the journal's, and those of the nodes whose files may change.
 
-    Raises ``LockedError``, which names the holder. For folders on other hosts, see ``remote_lock``.
+    Raises ``LockedError``, which names the lock's owner. For folders on other hosts, see ``remote_lock``.
     """
     with contextlib.ExitStack() as stack:
         # a fixed order, so that two doctors never block each other
@@ -41,14 +41,18 @@ def locked(folders: Iterable[Path]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _hold_lock(path: Path) -> Iterator[None]:
-    """Hold a lock file during the block: write the holder into it, renew it in a thread, and remove it at the end."""
+    """Hold a lock file during the block: write this process into it as the owner, and remove the file at the end.
+
+    A thread renews the file's time meanwhile, because doctors on other hosts cannot see the ``flock``.
+    """
     handle = _acquire(path)
     try:
-        # The lock also works without the holder: on a full disk, or if it is a second name of another file.
+        # The lock also works without its content, so a full disk is not an error.
         with contextlib.suppress(OSError):
+            # never overwrite a hard link to another file
             if os.fstat(handle).st_nlink == 1:
                 os.ftruncate(handle, 0)
-                os.pwrite(handle, json.dumps(holder()).encode(), 0)
+                os.pwrite(handle, json.dumps(lock_owner()).encode(), 0)
         has_ended = threading.Event()
         renewing = threading.Thread(target=_renew, args=(handle, has_ended), daemon=True)
         renewing.start()
@@ -83,7 +87,7 @@ def _acquire(path: Path) -> int:
             content = _read_and_close(handle)
             raise LockedError(locked_message(content, path)) from None
         if not _is_same_file(handle, path):
-            # the previous holder removed the file between our open and our flock
+            # the previous owner removed the file between our open and our flock
             os.close(handle)
             continue
         if _is_held_remotely(handle):
@@ -122,8 +126,8 @@ def _read_and_close(handle: int) -> bytes:
 
 
 def locked_message(content: bytes, place: object) -> str:
-    """Return the error message that names the holder of a lock, from the ``content`` of the lock file at ``place``."""
-    return f"another symphony-doctor is running: {_describe_holder(content)} ({place})"
+    """Return the error message that names the owner of a lock, from the ``content`` of the lock file at ``place``."""
+    return f"another symphony-doctor is running: {_describe_owner(content)} ({place})"
 
 
 def _is_held_remotely(handle: int) -> bool:
@@ -141,7 +145,7 @@ def _is_same_file(handle: int, path: Path) -> bool:
         return False
 
 
-def holder() -> dict[str, object]:
+def lock_owner() -> dict[str, object]:
     """Return the content of a lock: this process, its host and its user."""
     try:
         user = getpass.getuser()
@@ -150,7 +154,7 @@ def holder() -> dict[str, object]:
     return {"pid": os.getpid(), "host": socket.gethostname(), "user": user, "since": int(time.time())}
 
 
-def _describe_holder(content: bytes) -> str:
+def _describe_owner(content: bytes) -> str:
     """Describe the process that the JSON in a lock file names."""
     try:
         fields = json.loads(content)

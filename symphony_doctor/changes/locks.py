@@ -28,9 +28,11 @@ class Locks:
     async def held(
         self, required: Iterable[NodeShell | Path] = (), others: Iterable[NodeShell] = ()
     ) -> AsyncIterator[None]:
-        """Lock the journal, the ``required`` nodes and directories, and those of the ``others`` that can be written.
+        """Lock the journal and the ``required`` nodes and directories during a block, and the ``others`` if possible.
 
-        Raises ``LockedError`` if another doctor holds any of them, and ``UsageError`` if a required one fails.
+        Locks that this command already holds are skipped. Raises ``LockedError`` if another doctor holds any of the
+        locks, and
+        ``UsageError`` if a required lock cannot be taken for another reason.
         """
         self._journal.prepare()
         required_targets = {_location_of(target): target for target in (self._journal.directory, *required)}

@@ -14,7 +14,7 @@ import secrets
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
-from symphony_doctor.changes.lock import NAME, RENEWAL_SECONDS, holder, locked_message
+from symphony_doctor.changes.lock import NAME, RENEWAL_SECONDS, lock_owner, locked_message
 from symphony_doctor.errors import LockedError, UsageError
 from symphony_doctor.formats.printable import printable
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
@@ -30,7 +30,7 @@ _LINK: Final = b"link"
 
 @contextlib.asynccontextmanager
 async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
-    """Hold the lock of each node's directory. Raises ``LockedError``, which names the holder, or ``UsageError``."""
+    """Hold the lock of each node's directory. Raises ``LockedError``, which names the owner, or ``UsageError``."""
     async with contextlib.AsyncExitStack() as stack:
         # a fixed order, so that two doctors never block each other
         for shell in sorted(shells, key=lambda shell: shell.place.place):
@@ -42,12 +42,16 @@ async def locked_remotely(shells: Iterable[NodeShell]) -> AsyncIterator[None]:
 
 @contextlib.asynccontextmanager
 async def _hold_lock(shell: NodeShell) -> AsyncIterator[None]:
-    """Hold the lock of one node during the block, with a script that keeps running on its host."""
+    """Hold the lock file of one remote node during the block. Raises ``LockedError`` or ``UsageError``.
+
+    A script on the node's host takes the lock, and keeps running. It renews the lock for each line of its input, and
+    removes the lock when its input ends.
+    """
     if is_container(shell.place.place):
         await _remove_orphan(shell)
     path = f"{shell.working_directory}/{NAME}"
-    # the id distinguishes this lock from a later one, and shows a doctor on that host that its holder is remote
-    content = json.dumps({**holder(), "id": secrets.token_hex(8)})
+    # the id distinguishes this lock from a later one, and shows a doctor on that host that its owner is remote
+    content = json.dumps({**lock_owner(), "id": secrets.token_hex(8)})
     async with contextlib.AsyncExitStack() as stack:
         try:
             process = await stack.enter_async_context(shell.started(script("hold_lock"), path, content))
@@ -86,8 +90,8 @@ async def _wait_until_held(reader: asyncio.StreamReader, shell: NodeShell) -> No
     if response.strip() == _HELD:
         return
     # if the lock is taken, the script prints the JSON from the lock file
-    names_other_holder = response.startswith(b"{")
-    if names_other_holder:
+    has_other_owner = response.startswith(b"{")
+    if has_other_owner:
         raise LockedError(printable(locked_message(response, location)))
 
     if response == _UNWRITABLE:
@@ -102,12 +106,12 @@ async def _wait_until_held(reader: asyncio.StreamReader, shell: NodeShell) -> No
 
 
 async def _remove_orphan(shell: NodeShell) -> None:
-    """Remove a lock whose holder was a process of this user on this machine, if that process has ended.
+    """Remove a lock whose owner was a process of this user on this machine, if that process has ended.
 
     Such a lock remains if a doctor is killed after it has stopped the container.
     """
     path = f"{shell.working_directory}/{NAME}"
-    this_process = holder()
+    this_process = lock_owner()
     # leave a lock alone if it is absent, unreadable or malformed, or if its process cannot be tested
     with contextlib.suppress(NodeFailed, ValueError, KeyError, TypeError, OverflowError, PermissionError):
         raw_content = await shell.read(path) or b""
@@ -117,7 +121,7 @@ async def _remove_orphan(shell: NodeShell) -> None:
             return
         pid = int(owner["pid"])
         if pid <= 0:
-            return
+            return  # to `kill`, such a number means a group of processes
         try:
             os.kill(pid, 0)  # signal 0 only tests that the process exists
         except ProcessLookupError:

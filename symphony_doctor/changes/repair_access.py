@@ -41,11 +41,11 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
     local_directories: dict[str, Path] = {}
     remote_shells: dict[str, NodeShell] = {}
     for node in cluster.nodes:
-        for place in request.directories:
-            if not _was_read_from(node, place):
+        for node_directory in request.directories:
+            if not _was_read_from(node, node_directory):
                 continue
-            if place.host is None:
-                local_directories[node.name] = place.directory
+            if node_directory.host is None:
+                local_directories[node.name] = node_directory.directory
             else:
                 remote_shells[node.name] = shells[node.name]
 
@@ -108,15 +108,15 @@ def shells_of(request: Request, repair_options: RepairOptions, cluster: Cluster)
     Its service command is the first of: --service for this node, --service for all nodes, the detected command, and a
     guess from the other nodes.
     """
-    places = {directory.place: directory for directory in request.directories}
+    directory_by_location = {directory.place: directory for directory in request.directories}
     # the empty name stands for all nodes
     default_service = repair_options.services.get("")
     detected_services = services_in(cluster, request)
     shells = {}
     for node in cluster.nodes:
-        if node.directory not in places:
+        if node.directory not in directory_by_location:
             continue
-        named_place = replace(places[node.directory], name=node.name)
+        named_place = replace(directory_by_location[node.directory], name=node.name)
         place = with_working_directory(named_place, node)
         service = repair_options.services.get(node.name) or default_service
         if not service:

@@ -63,7 +63,7 @@ class Restarter:
         within: float = RECOVERY_SECONDS,
         announce: Callable[[Operation], None] = lambda _: None,
     ) -> None:
-        """Prepare restarts in a confirmed ``change``. ``consent`` has the costs of a stop that the user accepts.
+        """Prepare restarts in a confirmed ``change``. ``consent`` has the risks of a stop that the user accepts.
 
         A node must recover ``within`` so many seconds. ``announce`` is called right before each operation.
         """
@@ -92,11 +92,12 @@ class Restarter:
         """
         name = shell.name
         # ask the gate first, so that no leader is moved for a stop that it refuses
-        if objections := await self._session.objections((name,), operation, self.consent):
-            raise GateRefused((name,), operation, objections[0])
+        if refusals := await self._session.objections((name,), operation, self.consent):
+            raise GateRefused((name,), operation, refusals[0])
         gate = Gate(self.cluster)
         node = node_of(self.cluster, name)
-        if operation is not Operation.START and node.is_up and gate.has_quorum and gate.serves((name,)):
+        stops_running_server = operation is not Operation.START and node.is_up
+        if stops_running_server and gate.has_quorum and gate.serves((name,)):
             moved = await move_leaders(self._session.keys, self.cluster, leads_of(self.cluster, node))
             if description := _describe_unmoved(moved):
                 self.tell(f"{name}: {description}")
@@ -111,6 +112,7 @@ class Restarter:
         before = self.diagnosis
 
         async def announce_stop() -> None:
+            """Run right before the stop, for which the gate has just read the cluster again."""
             nonlocal before
             before = self.diagnosis
             self._announce(operation)
@@ -156,26 +158,31 @@ class Restarter:
         restart of another node.
         """
         await asyncio.sleep(1)
-        # if other nodes must start first, the comparison comes after the last of them
-        if not is_up_enough or not any(node.is_down and node.name != name for node in self.cluster.nodes):
-            await self._require_kept_streams()
+        # if other nodes must start first, the restore points are compared after the last of them
+        is_other_node_down = any(node.is_down and node.name != name for node in self.cluster.nodes)
+        if not (is_up_enough and is_other_node_down):
+            await self._require_no_deleted_data()
+
         awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
         recovery = _Recovery(name, before, former, self.within, awaits_replicas=awaits_replicas)
         tried_groups: set[GroupKey] = set()
-        obstacle = ""
+        why_unrecovered = ""
         async with self._session.dialogue.waiting(f"for {name}") as wait:
             async for attempt in polling.poll(every=1):
                 diagnosis = await self._session.diagnose()
                 await self._require_process(name)
                 if is_repair:
                     diagnosis = _without_streams_of_later_restarts(diagnosis, name)
-                obstacle = recovery.assess(diagnosis, is_up_enough=is_up_enough)
-                if not obstacle:
-                    if not _health_error(self._session.report, name):
+                why_unrecovered = recovery.assess(diagnosis, is_up_enough=is_up_enough)
+                health_error = _health_error(self._session.report, name)
+                if not why_unrecovered:
+                    if not health_error:
                         return True
                     # if the doctor could not see the streams before, errors that outlast an election count as old
                     reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
-                    needs_other_nodes = not _health_error(diagnosis[0], name)
+                    # this report lacks the errors that only the restart of another node can cure
+                    filtered_report, _ = diagnosis
+                    needs_other_nodes = not _health_error(filtered_report, name)
                     if is_up_enough or recovery.is_over or reveals_old_faults or needs_other_nodes:
                         self.tell(f"{name} is up, but some findings on it remain")
                         return False
@@ -183,8 +190,8 @@ class Restarter:
                     break
                 if recovery.is_stalled:
                     await self._move_stalled_leaders(name, tried_groups)
-                wait.obstacle = obstacle or _health_error(self._session.report, name)
-        raise self._recovery_failure(name, recovery, former, obstacle)
+                wait.obstacle = why_unrecovered or health_error
+        raise self._recovery_failure(name, recovery, former, why_unrecovered)
 
     async def _require_process(self, name: str) -> None:
         """Raise ``RestartFailed`` if the process of the started node has exited."""
@@ -193,23 +200,25 @@ class Restarter:
         except NodeFailed as error:
             raise _failure_with_causes(str(error), await self._session.diagnose(), name) from None
 
-    async def _require_kept_streams(self) -> None:
-        """After a risky start, raise ``DataDeleted`` if the server deletes data, so that no other node follows."""
+    async def _require_no_deleted_data(self) -> None:
+        """Compare the restore points, and raise ``DataDeleted`` if a server has deleted data after its start."""
         if losses := describe_losses(await self._change.net.settle()):
             raise DataDeleted(losses)
 
-    def _recovery_failure(self, name: str, recovery: _Recovery, former_server_id: str, obstacle: str) -> RestartFailed:
+    def _recovery_failure(self, name: str, recovery: _Recovery, former_server_id: str, reason: str) -> RestartFailed:
         """Return the error for a failed wait: the old server still runs, another node failed, or this one did.
 
-        ``obstacle`` is the last reason why the restarted node ``name`` had not recovered.
+        ``reason`` is the last reason why the restarted node ``name`` had not recovered.
         """
         if still_runs(self.cluster, name, former_server_id):
             advice = wrong_service_advice(shell_to_restart(self._session, name), "restart")
             return RestartFailed(f"{name} was not restarted. {advice}")
-        other = recovery.failed_node(self.cluster)
-        if other and node_of(self.cluster, name).is_up:
-            return _failure_with_causes(f"{other} went down during the restart of {name}", self.diagnosis, other)
-        return _failure_with_causes(f"{name} did not return: {obstacle}", self.diagnosis, name)
+        other_node = recovery.failed_node(self.cluster)
+        if other_node and node_of(self.cluster, name).is_up:
+            return _failure_with_causes(
+                f"{other_node} went down during the restart of {name}", self.diagnosis, other_node
+            )
+        return _failure_with_causes(f"{name} did not return: {reason}", self.diagnosis, name)
 
 
 def shell_to_restart(session: ChangeSession, name: str) -> NodeShell:
@@ -289,7 +298,8 @@ class _Recovery:
         """Track the node's progress with a new diagnosis. Return why it has not recovered yet; empty if it has.
 
         The reasons, in order: the old server still runs, the node is not up, its replicas are behind, an error is new,
-        or checks lack evidence soon after the restart. With ``is_up_enough``, replicas and new errors do not count.
+        or, for a short time only, checks lack evidence or the pod is not ready. With ``is_up_enough``, replicas and new
+        errors do not count.
         """
         report, cluster = diagnosis
         node = cluster.node(self._name)
@@ -305,11 +315,19 @@ class _Recovery:
         if node is None or not node.is_up:
             return self._assess_startup(node, now)
         if not is_up_enough:
-            if obstacle := self._assess_replicas(cluster):
-                return obstacle
+            if replica_problem := self._assess_replicas(cluster):
+                return replica_problem
             if new_error := self._first_new_error(report, cluster):
                 return new_error
+        return self._why_wait_briefly(diagnosis, node, now, is_up_enough=is_up_enough)
 
+    def _why_wait_briefly(self, diagnosis: Diagnosis, node: Node, now: float, *, is_up_enough: bool) -> str:
+        """Return why to wait a little longer for a node that has otherwise recovered; empty if there is no reason.
+
+        Checks may still lack evidence, or the node's pod may not be ready. Each counts only for the time of an
+        election.
+        """
+        report, cluster = diagnosis
         # checks can lack evidence during an election, so allow time for one; but without a quorum none can end
         live_nodes = [peer for peer in cluster.nodes if not peer.is_down]
         if is_up_enough and len(live_nodes) < cluster.majority:
@@ -317,10 +335,12 @@ class _Recovery:
         election_deadline = min(self._started_at + timing.ELECTION, self._deadline)
         if report.awaits_evidence and now < election_deadline:
             return "some servers do not respond yet"
-        # until then, its StatefulSet may not create the next pod again
+        # while this pod is not ready, its StatefulSet may not create the next pod again
         pod = pod_of(node)
-        is_unready = pod is not None and pod.is_ready is False
-        return "its pod is not ready" if is_unready and now < self._advanced_at + timing.ELECTION else ""
+        is_pod_unready = pod is not None and pod.is_ready is False
+        if is_pod_unready and now < self._advanced_at + timing.ELECTION:
+            return "its pod is not ready"
+        return ""
 
     def _looks_hopeless(self, cluster: Cluster) -> bool:
         """Tell whether the old server still runs, the new one has crashed, or it is up and another node has failed."""
@@ -345,7 +365,12 @@ class _Recovery:
         return "it is loading its streams"
 
     def _assess_replicas(self, cluster: Cluster) -> str:
-        """Describe the node's replicas that are out of sync, else the first loss of data; empty if all is well."""
+        """Return why the replicas of the restarted node have not recovered; empty if they have, or are not awaited.
+
+        The reason names the replicas that are out of sync, or else the first loss of data since the restart. This
+        also records
+        their progress, which can extend the deadline.
+        """
         if not self._awaits_replicas:
             return ""
         if not is_reporting(self._cluster_before, cluster, self._name):
@@ -445,17 +470,21 @@ def without_findings_on(diagnosis: Diagnosis, name: str) -> Diagnosis:
 
 
 def _without_streams_of_later_restarts(diagnosis: Diagnosis, name: str) -> Diagnosis:
-    """Drop the findings on streams that only other nodes have not loaded, with their symptoms: no wait cures those."""
+    """Drop the findings on streams that other nodes have not loaded from disk, and the symptoms of these findings.
+
+    Only a restart of those nodes cures them, so the wait for the node ``name`` must ignore them. Findings on a stream
+    that this node has not loaded either are kept.
+    """
     report, cluster = diagnosis
-    elsewhere = unloaded_copies(cluster.nodes).keys() - unloaded_streams(node_of(cluster, name))
+    unloaded_elsewhere = unloaded_copies(cluster.nodes).keys() - unloaded_streams(node_of(cluster, name))
     dropped_ids: set[str] = set()
     # a cause precedes its symptoms
     for reported in report.findings:
         subject = reported.finding.subject
-        if (subject.account, subject.name) in elsewhere or reported.cause in dropped_ids:
+        if (subject.account, subject.name) in unloaded_elsewhere or reported.cause in dropped_ids:
             dropped_ids.add(reported.id)
-    kept = tuple(reported for reported in report.findings if reported.id not in dropped_ids)
-    return replace(report, findings=kept), cluster
+    remaining_findings = tuple(reported for reported in report.findings if reported.id not in dropped_ids)
+    return replace(report, findings=remaining_findings), cluster
 
 
 def _describe_unmoved(moved: Moved) -> str:
@@ -510,7 +539,11 @@ def _failure_with_causes(summary: str, diagnosis: Diagnosis, name: str) -> Resta
 
 
 def _cause_lines(diagnosis: Diagnosis, name: str) -> Iterator[str]:
-    """Yield a list of the reasons why a node is not healthy: from its log, and the root causes of the diagnosis."""
+    """Yield the lines of an error message that explain why the node ``name`` is not healthy.
+
+    If the node is not up, the first line is about its log. Then come up to three root causes, and the advice to
+    repair.
+    """
     report, cluster = diagnosis
     node = node_of(cluster, name)
     if not node.is_up:

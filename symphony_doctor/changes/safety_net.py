@@ -1,6 +1,7 @@
-"""The net under a risky start: keep the streams at risk, wait for the server's sweep, and compare.
+"""The protection of a risky start: copy the streams at risk, wait for the server's orphan cleanup, and compare.
 
-It does not rely on a prediction of the loss. A restore point stays on its node until a comparison has found its data.
+In its orphan cleanup, a started server deletes the streams that the meta group does not assign to it. The protection
+does not rely on a prediction of the loss. A restore point stays on its node until a comparison has found its data.
 """
 
 from __future__ import annotations
@@ -43,76 +44,80 @@ _SWEEP_SECONDS: Final = timing.ORPHAN_SWEEP + 3.0
 _LEADER_SECONDS: Final = 2 * timing.ELECTION
 """Seconds in which a started node must have a meta leader. Otherwise a later command compares its restore point."""
 
-Remaining = Mapping[str, tuple[RestorePoint, ...]]
+RemainingPoints = Mapping[str, tuple[RestorePoint, ...]]
 """By node name, the restore points that stay: with lost streams, or without a comparison."""
 
 
-class AtRisk(Struct, frozen=True):
-    """The streams that a start endangers. ``obstacle`` is the reason why they cannot be kept, if there is one."""
+class StreamsAtRisk(Struct, frozen=True):
+    """The streams that a start endangers. ``refusal`` is why no restore point can be made; empty if one can."""
 
     store: str = ""
     streams: Mapping[StreamKey, StreamFiles] = {}
-    obstacle: str = ""
-    is_kept_already: bool = False
+    refusal: str = ""
+    is_in_earlier_point: bool = False
     """``streams`` is empty only because an earlier restore point has them all"""
 
     @property
-    def needs_point(self) -> bool:
+    def needs_restore_point(self) -> bool:
         """Tell whether the start needs a restore point, be it a new or an earlier one."""
-        return bool(self.streams) or self.is_kept_already
+        return bool(self.streams) or self.is_in_earlier_point
 
 
-class _Pending(Struct):
+class _PendingPoints(Struct):
     """The restore points of one node that await their comparison. Times are those of ``polling.now``."""
 
     shell: NodeShell
     paths: set[str]
     assigned: frozenset[StreamKey] = frozenset()
     """the streams that the meta group knew before the start"""
-    sweep_began_at: float | None = None
+    cleanup_timer_began_at: float | None = None
+    """when the server's timer for its orphan cleanup began, which needs a meta leader; ``None`` before that"""
 
 
-class NetState:
+class StartProtectionState:
     """The state of node starts, shared by all sessions of one command. The keys are node directories."""
 
     def __init__(self) -> None:
+        """Begin without any knowledge of the nodes."""
         self.last_runs: dict[str | None, LastRun] = {}
+        """how each server runs, or ran last"""
         self.stores: dict[str | None, str] = {}
         """the path of each store when it was last read"""
         self.unassigned: dict[str | None, frozenset[StreamKey]] = {}
-        """from before a stop, because only a running server shows them in an encrypted store"""
-        self.pending: dict[str | None, _Pending] = {}
+        """the unassigned streams from before a stop, because only a running server shows them in an encrypted store"""
+        self.pending: dict[str | None, _PendingPoints] = {}
         self.open_changes = 0
         """the number of nested changes; the outermost one compares the remaining restore points"""
 
     def note(self, cluster: Cluster) -> None:
-        """Learn from a new state how each server runs, and since when it has a meta leader."""
+        """Learn from a new snapshot how each server runs, and whether the timer of its orphan cleanup has begun."""
         for node in cluster.nodes:
             if node.is_up or node.directory not in self.last_runs:
                 self.last_runs[node.directory] = LastRun.of(node)
             if isinstance(node.store, Seen):
                 self.stores[node.directory] = node.store.value.path
             pending = self.pending.get(node.directory)
-            if pending and pending.sweep_began_at is None and risky_start.has_begun_sweep(cluster, node):
-                pending.sweep_began_at = polling.now()
+            if pending and pending.cleanup_timer_began_at is None and risky_start.has_begun_sweep(cluster, node):
+                pending.cleanup_timer_began_at = polling.now()
 
     def note_start(self, shell: NodeShell) -> None:
-        """Begin the wait for the sweep of a node again."""
+        """Note that a node starts again, so that the wait for its orphan cleanup begins anew."""
         if pending := self.pending.get(shell.place.place):
-            pending.sweep_began_at = None
+            pending.cleanup_timer_began_at = None
 
 
 class StartRisks(Struct, frozen=True):
     """The examination of a node before its start. It only reads."""
 
-    state: NetState
+    state: StartProtectionState
 
     async def find_store(self, shell: NodeShell, cluster: Cluster) -> str:
         """Return the path of a node's store, even if its last read failed; empty if it is unknown or unreachable."""
         node = node_at(cluster, shell)
         store = "" if node is None else store_of(shell, node)
         store = store or self.state.stores.get(shell.place.place, "")
-        if store and is_container(shell) and not (node and node.is_up):
+        is_up = node is not None and node.is_up
+        if store and is_container(shell) and not is_up:
             try:
                 await shell.exists(store)
             except NodeFailed:
@@ -121,8 +126,12 @@ class StartRisks(Struct, frozen=True):
 
     async def examine(
         self, shell: NodeShell, cluster: Cluster, *, is_changed: bool = False, changed_with: Collection[str] = ()
-    ) -> AtRisk:
-        """Return the streams to keep before the next start of a node. Raises ``NodeFailed``.
+    ) -> StreamsAtRisk:
+        """Return the streams that need a restore point before the next start of a node. Raises ``NodeFailed``.
+
+        A started server deletes the streams that the meta group does not assign to it. With another name, identity or
+        store than before, that can be all of them. Streams that other nodes or an earlier restore point have are
+        omitted.
 
         With ``is_changed``, the command itself changes the node's store or name, whether or not that shows yet.
         ``changed_with`` are the nodes that it changes in the same step. Their replicas will not count at the start.
@@ -131,166 +140,199 @@ class StartRisks(Struct, frozen=True):
         store = await self.find_store(shell, cluster)
         # a server without a cluster deletes no stream
         if node is None or not store or not will_be_clustered(node, cluster):
-            return AtRisk()
+            return StreamsAtRisk()
         last_run = self.state.last_runs[node.directory]
+        unassigned = self._unassigned_streams(node, cluster)
+        raft_folder = self.raft_folder(node, store)
+        if not is_changed:
+            stored_peers = await _stored_peers(shell, raft_folder)
+            is_changed = risky_start.starts_changed(node, last_run, stored_peers)
+        if not is_changed and not unassigned:
+            return StreamsAtRisk(store)
+
+        stored = await list_streams(shell, store, is_in_use=not node.is_down)
+        endangered = stored.keys() if is_changed else stored.keys() & unassigned
+        other_nodes = [other for other in cluster.nodes if other is not node and other.name not in changed_with]
+        raft_groups = set(await shell.names(raft_folder))
+        last_replicas = endangered - self._complete_on_nodes(other_nodes, cluster, stored, raft_groups)
+        in_earlier_points = await _unchanged_in_restore_points(shell, store, stored)
+        to_copy = {key: stored[key] for key in last_replicas - in_earlier_points}
+        if not to_copy:
+            return StreamsAtRisk(store, is_in_earlier_point=bool(last_replicas))
+
+        shortage = await _lack_of_room_for_point(shell, node, store, to_copy, stored=stored, version=last_run.version)
+        refusal = f"Its start can delete {plural(len(to_copy), 'stream')}, and {shortage}" if shortage else ""
+        return StreamsAtRisk(store, to_copy, refusal)
+
+    def _unassigned_streams(self, node: Node, cluster: Cluster) -> frozenset[StreamKey]:
+        """Return and remember the streams on a node that no meta log has. Without evidence, use the last result."""
         unassigned = risky_start.without_known_assignment(cluster, node)
         if unassigned is None:
             unassigned = self.state.unassigned.get(node.directory, frozenset())
         self.state.unassigned[node.directory] = unassigned
-        raft_folder = self.raft_folder(node, store)
-        if not is_changed:
-            is_changed = risky_start.starts_changed(node, last_run, await _stored_peers(shell, raft_folder))
-        if not is_changed and not unassigned:
-            return AtRisk(store)
-
-        stored = await list_streams(shell, store, is_in_use=not node.is_down)
-        endangered = stored.keys() if is_changed else stored.keys() & unassigned
-        others = [other for other in cluster.nodes if other is not node and other.name not in changed_with]
-        safe = self._whole_on(others, cluster, stored, set(await shell.names(raft_folder)))
-        last_copies = endangered - safe
-        kept = await _kept_already(shell, store, stored)
-        streams = {key: stored[key] for key in last_copies - kept}
-        if not streams:
-            return AtRisk(store, is_kept_already=bool(last_copies))
-
-        store_dir = await locate(shell, posixpath.dirname(store))
-        # two mounts of one device share its free space
-        shares_disk = (await locate(shell, store)).device == store_dir.device
-        shortage = lack_of_room(
-            sum(stream.copy_bytes for stream in streams.values()),
-            free_bytes=store_dir.free_bytes,
-            store_bytes=sum(stream.copy_bytes for stream in stored.values()) if shares_disk else 0,
-            config=config_of(node) if shares_disk else None,
-            version=last_run.version,
-            reserved_bytes=reserved_on(node) if shares_disk else 0,
-        )
-        obstacle = f"Its start can delete {plural(len(streams), 'stream')}, and {shortage}" if shortage else ""
-        return AtRisk(store, streams, obstacle)
+        return unassigned
 
     def raft_folder(self, node: Node, store: str) -> str:
         """Return the directory with the Raft logs that a node will start with."""
         config = config_of(node)
-        last_used = self.state.last_runs[node.directory].system_account
-        return f"{store}/{(config and configured_system_account(config)) or last_used or '$SYS'}/_js_"
+        last_account = self.state.last_runs[node.directory].system_account
+        configured_account = configured_system_account(config) if config else None
+        system_account = configured_account or last_account or "$SYS"
+        return f"{store}/{system_account}/_js_"
 
-    def _whole_on(
+    def _complete_on_nodes(
         self, nodes: Iterable[Node], cluster: Cluster, stored: Mapping[StreamKey, StreamFiles], raft_groups: set[str]
     ) -> set[StreamKey]:
-        """Return the streams that some nodes have with all consumers. Nodes that await their sweep do not count."""
-        others = [node for node in nodes if node.directory not in self.state.pending]
-        served = {(consumer.account, consumer.stream, consumer.name) for consumer in reported_consumers(*others)}
-        whole = set()
-        for key in stored.keys() & risky_start.replicated_on(cluster, others, raft_groups):
-            doubtful = stored[key].lasting_consumers - stored[key].replicated_consumers
-            if all((key.account, key.name, consumer) in served for consumer in doubtful):
-                whole.add(key)
-        return whole
+        """Return those of a node's ``stored`` streams that the other ``nodes`` have too, with all their consumers.
+
+        ``raft_groups`` are the groups in the store of the examined node. A node whose own restore point is not compared
+        yet does not count, because its server may still delete streams.
+        """
+        reliable_nodes = [node for node in nodes if node.directory not in self.state.pending]
+        consumers = reported_consumers(*reliable_nodes)
+        served_consumers = {(consumer.account, consumer.stream, consumer.name) for consumer in consumers}
+        complete_streams = set()
+        for key in stored.keys() & risky_start.replicated_on(cluster, reliable_nodes, raft_groups):
+            unreplicated_consumers = stored[key].persistent_consumers - stored[key].replicated_consumers
+            if all((key.account, key.name, name) in served_consumers for name in unreplicated_consumers):
+                complete_streams.add(key)
+        return complete_streams
 
 
-class SafetyNet(StartRisks, frozen=True):
+class StartProtection(StartRisks, frozen=True):
     """The restore points of a change. ``observe`` reads the cluster again, and ``tell`` prints a line of progress."""
 
     launches: Launches
     observe: Callable[[], Awaitable[Cluster]]
     tell: Callable[[str], None]
 
-    async def keep(self, shell: NodeShell, at_risk: AtRisk, cluster: Cluster) -> None:
-        """Make a restore point on a stopped node, and take over those of earlier commands. Raises ``NodeFailed``."""
+    async def keep(self, shell: NodeShell, at_risk: StreamsAtRisk, cluster: Cluster) -> None:
+        """Copy the streams at risk of a stopped node to a new restore point. Raises ``NodeFailed``.
+
+        Then schedule the comparison of all its restore points, including those of earlier commands. For that, note
+        which streams the meta group knows before the start.
+        """
         if at_risk.streams:
-            mark = f"{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}-{secrets.token_hex(2)}"
-            point = f"{posixpath.dirname(at_risk.store)}/{POINT_PREFIX}{mark}"
+            timestamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
+            point = f"{posixpath.dirname(at_risk.store)}/{POINT_PREFIX}{timestamp}-{secrets.token_hex(2)}"
             self.tell(f"{shell.name}: keep a copy of {plural(len(at_risk.streams), 'stream')} for this start ...")
             await restore_points.keep(shell, at_risk.store, point, at_risk.streams)
-        if pending := await self._take_over(shell, at_risk.store):
-            # after an earlier risky start, a client can have created a stream again
-            earlier = [other.assigned for other in self.state.pending.values() if other is not pending]
-            assigned = risky_start.assigned_streams(cluster)
-            node = node_at(cluster, shell)
-            if node is not None and not meta_logs(cluster):
-                # a diagnosis cannot read the volumes of a stopped pod, but its shell can
-                assigned |= await logged_streams(shell, f"{self.raft_folder(node, at_risk.store)}/_meta_")
-            pending.assigned = frozenset(assigned).intersection(*earlier)
+        pending = await self._take_over(shell, at_risk.store)
+        if pending is None:
+            return  # the node has no restore point to compare
 
-    async def _take_over(self, shell: NodeShell, store: str) -> _Pending | None:
+        assigned_at_other_starts = [other.assigned for other in self.state.pending.values() if other is not pending]
+        assigned = risky_start.assigned_streams(cluster)
+        node = node_at(cluster, shell)
+        if node is not None and not meta_logs(cluster):
+            # a diagnosis cannot read the volumes of a stopped pod, but its shell can
+            meta_folder = f"{self.raft_folder(node, at_risk.store)}/_meta_"
+            assigned |= await logged_streams(shell, meta_folder)
+        # count only streams that were assigned at the earlier risky starts too: a client can have created one again
+        # since
+        pending.assigned = frozenset(assigned).intersection(*assigned_at_other_starts)
+
+    async def _take_over(self, shell: NodeShell, store: str) -> _PendingPoints | None:
         """Note all restore points beside a store that await their comparison. Return ``None`` if there are none."""
         paths = await restore_points.uncompared_points(shell, store) if store else []
         if not paths:
             return None
-        pending = self.state.pending.setdefault(shell.place.place, _Pending(shell, set()))
+        pending = self.state.pending.setdefault(shell.place.place, _PendingPoints(shell, set()))
         pending.paths.update(paths)
         return pending
 
-    async def settle(self, shells: Iterable[NodeShell] = ()) -> Remaining:
-        """Wait for the sweeps, and compare the restore points of this command and those on the nodes of ``shells``.
+    async def settle(self, shells: Iterable[NodeShell] = ()) -> RemainingPoints:
+        """Wait for the orphan cleanup of the started servers, and compare their restore points with their stores.
 
-        The streams that are still there leave their point. A point stays whole if its node gets no meta leader, or
-        cannot be reached. A later call tries again.
+        These are the restore points of this command, and all others on the nodes of ``shells``. A stream that the store
+        still has is removed from its point. A point stays whole if its node gets no meta leader, or cannot be reached;
+        a later call tries again. Return the points that stay, by node name.
         """
-        if further := tuple(shells):
+        if further_shells := tuple(shells):
             cluster = await self.observe()
-            for shell in further:
+            for shell in further_shells:
                 if node := node_at(cluster, shell):
                     await self._take_over(shell, store_of(shell, node))
         if not self.state.pending:
             return {}
-        await self._await_sweeps()
+        await self._await_orphan_cleanups()
         cluster = await self.observe()
-        remaining = {}
-        for place, pending in tuple(self.state.pending.items()):
-            if points := await self._compare(pending, cluster):
-                remaining[pending.shell.name] = points
-            if not pending.paths:
-                del self.state.pending[place]
-        return remaining
+        points_by_node = {}
+        for directory, pending in tuple(self.state.pending.items()):
+            if remaining_points := await self._compare(pending, cluster):
+                points_by_node[pending.shell.name] = remaining_points
+            is_all_compared = not pending.paths
+            if is_all_compared:
+                del self.state.pending[directory]
+        return points_by_node
 
-    async def _await_sweeps(self) -> None:
-        """Wait until the sweep of each node with a restore point is over, unless it gets no meta leader."""
+    async def _await_orphan_cleanups(self) -> None:
+        """Wait until each server with a restore point has done its orphan cleanup, in which it deletes unknown streams.
+
+        The cleanup follows a fixed time after the server has got a meta leader. So first wait for that leader, unless
+        none can come, and then for the latest of these timers.
+        """
         async for attempt in polling.poll(_LEADER_SECONDS, every=1):
             cluster = await self.observe()
-            alive = {node.directory for node in cluster.nodes if not node.is_down} | await self.launches.running()
-            waiting = {place for place, pending in self.state.pending.items() if pending.sweep_began_at is None}
-            if waiting.isdisjoint(alive) or len(alive) < cluster.majority:
+            # these sets contain the directories of nodes
+            alive = {node.directory for node in cluster.nodes if not node.is_down}
+            alive |= await self.launches.running()
+            leaderless = {
+                directory for directory, pending in self.state.pending.items() if pending.cleanup_timer_began_at is None
+            }
+            can_elect_leader = len(alive) >= cluster.majority
+            if leaderless.isdisjoint(alive) or not can_elect_leader:
                 break
             if any(node.loading for node in cluster.nodes):
                 attempt.extend(_LEADER_SECONDS)
-        beginnings = [pending.sweep_began_at for pending in self.state.pending.values()]
-        ends = [began_at + _SWEEP_SECONDS for began_at in beginnings if began_at is not None]
-        seconds = max(ends, default=0.0) - polling.now()
+
+        timer_starts = [pending.cleanup_timer_began_at for pending in self.state.pending.values()]
+        cleanup_ends = [began_at + _SWEEP_SECONDS for began_at in timer_starts if began_at is not None]
+        seconds = max(cleanup_ends, default=0.0) - polling.now()
         if seconds > 0:
             self.tell(f"Waiting {seconds:.0f} s, to see whether the started server keeps all its streams ...")
             await asyncio.sleep(seconds)
 
-    async def _compare(self, pending: _Pending, cluster: Cluster) -> tuple[RestorePoint, ...]:
-        """Compare the restore points of a node if its sweep is over, and return those that stay."""
+    async def _compare(self, pending: _PendingPoints, cluster: Cluster) -> tuple[RestorePoint, ...]:
+        """Compare the restore points of one node with its store, and reduce each to the streams that were lost.
+
+        This needs a running server whose orphan cleanup is over. Return the points that stay: first those with lost
+        streams, then those that were not compared. Only the latter remain in ``pending``.
+        """
         shell = pending.shell
         node = node_at(cluster, shell)
-        began_at = pending.sweep_began_at
-        is_swept = began_at is not None and polling.now() > began_at + timing.ORPHAN_SWEEP
-        points = []
-        if node is not None and node.is_up and is_swept:
+        timer_began_at = pending.cleanup_timer_began_at
+        is_cleanup_over = timer_began_at is not None and polling.now() > timer_began_at + timing.ORPHAN_SWEEP
+        points_with_losses = []
+        if node is not None and node.is_up and is_cleanup_over:
             try:
                 for path in sorted(pending.paths):
                     streams = await compare_point(shell, path, cluster, node, pending.assigned)
                     await restore_points.conclude(shell, store_beside(path), path, streams)
                     pending.paths.remove(path)
-                    if lost := tuple(stream for stream in streams if stream.is_lost):
-                        points.append(RestorePoint(path + COMPARED_SUFFIX, lost))
+                    lost_streams = tuple(stream for stream in streams if stream.is_lost)
+                    if lost_streams:
+                        points_with_losses.append(RestorePoint(path + COMPARED_SUFFIX, lost_streams))
             except NodeFailed as error:
                 self.tell(str(error))
-        return (*points, *(RestorePoint(path, None) for path in sorted(pending.paths)))
+        uncompared_points = [RestorePoint(path, streams=None) for path in sorted(pending.paths)]
+        return (*points_with_losses, *uncompared_points)
 
     @asynccontextmanager
-    async def spread(self) -> AsyncIterator[None]:
-        """Compare the restore points at the end of the outermost block. Raises ``NotDoneError`` for lost data.
+    async def comparing_at_end(self) -> AsyncIterator[None]:
+        """Run a block that may start nodes, and compare the restore points with the stores at its end.
 
-        After a failure or an interrupt, nothing is awaited, and the points are only named.
+        Blocks can be nested, and only the outermost one compares. Raises ``NotDoneError`` if a server has deleted data.
+        After a failure or an interrupt, nothing is compared. The paths of all uncompared points are printed.
         """
         is_outermost = not self.state.open_changes
         self.state.open_changes += 1
         try:
             yield
-            if is_outermost and (losses := describe_losses(await self.settle())):
-                raise NotDoneError(losses)
+            if is_outermost:
+                remaining_points = await self.settle()
+                if losses := describe_losses(remaining_points):
+                    raise NotDoneError(losses)
         finally:
             self.state.open_changes -= 1
             if is_outermost:
@@ -298,7 +340,7 @@ class SafetyNet(StartRisks, frozen=True):
                     self.tell(f"{pending.shell.name}: kept, and not compared yet: {', '.join(sorted(pending.paths))}")
 
 
-def describe_losses(remaining: Remaining) -> str:
+def describe_losses(remaining: RemainingPoints) -> str:
     """Return the message for the streams of which servers have deleted data; empty if they have deleted none."""
     nodes = []
     streams: list[str] = []
@@ -313,6 +355,34 @@ def describe_losses(remaining: Remaining) -> str:
     return f"{deletion} after the start. The doctor has kept a copy. {repair_advice()}"
 
 
+async def _lack_of_room_for_point(
+    shell: NodeShell,
+    node: Node,
+    store: str,
+    to_copy: Mapping[StreamKey, StreamFiles],
+    *,
+    stored: Mapping[StreamKey, StreamFiles],
+    version: str,
+) -> str:
+    """Return why the disk has too little room for a restore point with the streams ``to_copy``; empty if it fits.
+
+    The point is made beside the ``store``. If both are on one device, enough room must also remain for the node's
+    server, which has the NATS ``version`` and all the ``stored`` streams.
+    """
+    parent_location = await locate(shell, posixpath.dirname(store))
+    store_location = await locate(shell, store)
+    # two mounts of one device share its free space
+    shares_disk = store_location.device == parent_location.device
+    return lack_of_room(
+        sum(stream.copy_bytes for stream in to_copy.values()),
+        free_bytes=parent_location.free_bytes,
+        store_bytes=sum(stream.copy_bytes for stream in stored.values()) if shares_disk else 0,
+        config=config_of(node) if shares_disk else None,
+        version=version,
+        reserved_bytes=reserved_on(node) if shares_disk else 0,
+    )
+
+
 async def _stored_peers(shell: NodeShell, raft_folder: str) -> tuple[str, ...]:
     """Return the peers of the meta group that a node will start with; none if it will begin a new one."""
     try:
@@ -322,12 +392,14 @@ async def _stored_peers(shell: NodeShell, raft_folder: str) -> tuple[str, ...]:
     return peers
 
 
-async def _kept_already(shell: NodeShell, store: str, stored: Mapping[StreamKey, StreamFiles]) -> set[StreamKey]:
+async def _unchanged_in_restore_points(
+    shell: NodeShell, store: str, stored: Mapping[StreamKey, StreamFiles]
+) -> set[StreamKey]:
     """Return the streams that have not changed since an interrupted command copied them."""
     unchanged: set[StreamKey] = set()
     for point in await restore_points.uncompared_points(shell, store):
-        kept = await list_streams(shell, point)
-        for key in kept.keys() & stored.keys():
-            if kept[key].files == stored[key].files and not kept[key].has_hard_links:
+        in_point = await list_streams(shell, point)
+        for key in in_point.keys() & stored.keys():
+            if in_point[key].files == stored[key].files and not in_point[key].has_hard_links:
                 unchanged.add(key)
     return unchanged

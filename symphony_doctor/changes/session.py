@@ -19,14 +19,14 @@ from msgspec.structs import replace
 
 from symphony_doctor.changes.access import RepairAccess
 from symphony_doctor.changes.dialogue import APPLY, Dialogue
-from symphony_doctor.changes.footprints import footprint_in, node_at
-from symphony_doctor.changes.interest_hold import InterestHold, may_start_empty
+from symphony_doctor.changes.footprints import node_at, server_resources_in
+from symphony_doctor.changes.interest_hold import InterestProtection, may_start_empty
 from symphony_doctor.changes.journal import default_directory, open_journal
 from symphony_doctor.changes.launches import Launches, StoppedNode
 from symphony_doctor.changes.locks import Locks
 from symphony_doctor.changes.repair_access import repair_access_of, shells_of
 from symphony_doctor.changes.repair_options import RepairOptions
-from symphony_doctor.changes.safety_net import AtRisk, NetState, SafetyNet
+from symphony_doctor.changes.safety_net import StartProtection, StartProtectionState, StreamsAtRisk
 from symphony_doctor.changes.temporary_keys import TemporaryKeys
 from symphony_doctor.errors import NotDoneError
 from symphony_doctor.model import timing
@@ -41,7 +41,7 @@ from symphony_doctor.model.restore_points import UNFINISHED_COPY
 from symphony_doctor.model.stateful_sets import namespace_of
 from symphony_doctor.model.words import join_names, plural
 from symphony_doctor.operations import services
-from symphony_doctor.operations.processes import Footprint, Launch, has_no_process, sign_of_life, unit_state
+from symphony_doctor.operations.processes import Launch, ServerResources, has_no_process, sign_of_life, unit_state
 from symphony_doctor.operations.shell import NodeFailed, NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import Consent, Gate, Ground, Objection
@@ -67,7 +67,7 @@ class Outdated(NotDoneError):  # noqa: N818 - named by what it is
 
 
 class GateRefused(NotDoneError, RepairFailed):  # noqa: N818 - named by what it is
-    """The gate objects, so the nodes were not touched."""
+    """The gate has refused a stop or a start, so the nodes were not touched."""
 
     def __init__(self, names: Iterable[str], operation: Operation, objection: Objection) -> None:
         self.objection = objection
@@ -124,7 +124,7 @@ class ChangeSession:
         self.key_starts: dict[str, Callable[[], AbstractAsyncContextManager[None]]] = {}
         """by node name: a context to enter around its next start, which adds a signing key to the system account"""
         self.launches = Launches(dialogue.secrets)
-        self.net_state = NetState()
+        self.protection_state = StartProtectionState()
         self._observer = observer
         self._keeps_left_keys = False
         """the user has declined to remove the temporary signing keys of interrupted commands"""
@@ -142,7 +142,10 @@ class ChangeSession:
         checks: Sequence[Check] | None = None,
         elections: float | None = None,
     ) -> ChangeSession:
-        """Return a session with some other settings, which has read nothing yet. It shares the journal and locks."""
+        """Return a copy of this session in which the given settings are replaced. The copy has read no snapshot yet.
+
+        Both sessions share the journal, the locks, and the record of started and stopped nodes.
+        """
         other = copy.copy(self)
         other.request = request or self.request
         other.options = options or self.options
@@ -171,7 +174,7 @@ class ChangeSession:
         self.request = request
 
     def allow_temporary_keys(self, *, are_allowed: bool = True) -> None:
-        """Act as with ``--temporary-keys``, because a person will confirm a plan that names them; or no longer."""
+        """Switch ``--temporary-keys`` on or off. Switch it on only if a person will confirm a plan with the keys."""
         self.options = replace(self.options, temporary_keys=are_allowed)
 
     def confirm_next_plan(self) -> None:
@@ -208,7 +211,7 @@ class ChangeSession:
         self.cluster = cluster
         self.has_current_report = False
         self.launches.note(cluster)
-        self.net_state.note(cluster)
+        self.protection_state.note(cluster)
         self.journal.cluster = f"{cluster.name}: {', '.join(node.name for node in cluster.nodes)}"
         self._nodes_that_reported.update(node.name for node in cluster.nodes if isinstance(node.jetstream, Seen))
         return cluster
@@ -243,11 +246,15 @@ class ChangeSession:
     async def _add_new_pods(self, cluster: Cluster) -> None:
         """Let later steps reach the pods that a StatefulSet has created since the command began."""
         request = self.request
-        known = {directory.place for directory in request.directories}
-        pods = {node.directory for node in cluster.nodes if node.directory and namespace_of(cluster, node.name)}
-        if not pods <= known:
-            present = await asyncio.to_thread(with_containers, request.directories, request.environment, adds_pods=True)
-            self.request = replace(request, directories=present)
+        known_directories = {directory.place for directory in request.directories}
+        pod_directories = {
+            node.directory for node in cluster.nodes if node.directory and namespace_of(cluster, node.name)
+        }
+        if not pod_directories <= known_directories:
+            directories = await asyncio.to_thread(
+                with_containers, request.directories, request.environment, adds_pods=True
+            )
+            self.request = replace(request, directories=directories)
 
     async def wait_for(
         self,
@@ -258,11 +265,12 @@ class ChangeSession:
         awaits_start: bool = False,
         goal: str = "for the cluster to settle",
     ) -> bool:
-        """Diagnose until a goal is reached or the time is over. Return true if it is reached.
+        """Diagnose repeatedly until ``is_reached`` accepts a report, at most for ``seconds``. Return true if it does.
 
-        After a timeout, one more diagnosis decides, which ignores transient findings. With 0 ``seconds`` it is omitted.
-        With ``awaits_start``, raise ``NodeFailed`` as soon as a started process has exited.
-        ``goal`` is for the line that shows the wait.
+        After a timeout, one more diagnosis decides, which ignores transient findings. With 0 ``seconds`` it is
+        omitted.
+        ``checks`` replace those of the session. With ``awaits_start``, raise ``NodeFailed`` as soon as a started
+        process has exited. ``goal`` follows the word "waiting" on the screen.
         """
         async with self.dialogue.waiting(goal):
             async for attempt in poll(seconds):
@@ -282,7 +290,7 @@ class ChangeSession:
         return False
 
     async def objections(self, names: Sequence[str], operation: Operation, consent: Consent) -> tuple[Objection, ...]:
-        """Return why an operation on the nodes ``names`` is unsafe, except for the risks that ``consent`` accepts.
+        """Return why an operation on the nodes ``names`` is unsafe, except for the accepted risks in ``consent``.
 
         Read the cluster repeatedly while the answer can still change: elections end, and replicas catch up.
         """
@@ -298,8 +306,9 @@ class ChangeSession:
                 current = await self.observe()
                 cluster = self.remember(with_earlier(current, earlier))
                 gate = Gate(cluster)
-            waited = attempt.waited
-            if waited >= seconds_to_wait(gate, names, operation, consent, self._nodes_that_reported, self.elections):
+            waited_seconds = attempt.waited
+            useful_seconds = seconds_to_wait(gate, names, operation, consent, self._nodes_that_reported, self.elections)
+            if waited_seconds >= useful_seconds:
                 break
         return gate.without_consent(names, operation, consent)
 
@@ -322,23 +331,25 @@ class ChangeSession:
 
         planned_cluster = self.cluster
         shells = self.shells
-        lockable = []
+        lockable_nodes = []
         if is_exclusive:
-            lockable = [node for node in planned_cluster.nodes if node.name in shells]
+            lockable_nodes = [node for node in planned_cluster.nodes if node.name in shells]
         if nodes is None:
-            nodes = [shells[node.name] for node in lockable if node.is_up]
+            nodes = [shells[node.name] for node in lockable_nodes if node.is_up]
         # if a node is down and its files were not read, its host may be gone
-        reachable = [shells[node.name] for node in lockable if node.is_up or isinstance(node.nats_config, Seen)]
+        reachable_shells = [
+            shells[node.name] for node in lockable_nodes if node.is_up or isinstance(node.nats_config, Seen)
+        ]
 
-        async with self.locks.held(required=nodes, others=reachable):
-            # without nodes, the command has not read the cluster, so nothing can be outdated
+        async with self.locks.held(required=nodes, others=reachable_shells):
+            # without nodes, the command has not read the cluster, so there is no earlier state to compare
             if planned_cluster.nodes:
                 await self._require_nodes_still_up(planned_cluster)
                 if await self._remove_left_keys():
                     await self._refresh()
             self.locks.has_changed = True
             change = Change(self)
-            async with change.net.spread():
+            async with change.net.comparing_at_end():
                 yield change
 
     async def _require_nodes_still_up(self, planned: Cluster) -> None:
@@ -369,7 +380,8 @@ class ChangeSession:
         if not accounts or self.options.dry_run:
             return False
         # without the access, the removal only prints a warning
-        needs_answer = not (self.dialogue.yes or self.is_confirmed) and self.keys.can_edit_accounts(self.cluster)
+        has_agreed = self.dialogue.yes or self.is_confirmed
+        needs_answer = not has_agreed and self.access.can_edit_accounts(self.cluster)
         if needs_answer:
             if not self.dialogue.can_ask:
                 return False
@@ -389,7 +401,7 @@ class ChangeSession:
         if not keys.leftovers(self.cluster):
             return False
         async with self.locks.held():
-            await keys.remove_left(self.cluster)
+            await keys.remove_leftovers(self.cluster)
         return True
 
 
@@ -415,7 +427,7 @@ class Change:
 
     def __init__(self, session: ChangeSession) -> None:
         self.session = session
-        self.net = SafetyNet(session.net_state, session.launches, session.observe, session.dialogue.warn)
+        self.net = StartProtection(session.protection_state, session.launches, session.observe, session.dialogue.warn)
 
     async def stop(
         self,
@@ -424,155 +436,197 @@ class Change:
         operation: Operation = Operation.STOP,
         *,
         ready: Callable[[], Awaitable[None]] | None = None,
-        footprints: Mapping[str, Footprint] | None = None,
+        resources_by_node: Mapping[str, ServerResources] | None = None,
     ) -> None:
-        """Read the cluster again, and stop or restart nodes if the gate agrees now.
+        """Read the cluster again, and stop or restart nodes in turn if the gate finds that safe now.
 
-        ``ready`` runs between the gate's agreement and the first stop. ``footprints`` are those of nodes that are not
-        in the session's cluster, by name. Raises ``GateRefused``, also if a server outlives its stop.
+        ``consent`` has the risks that the user has accepted. ``ready`` runs between the gate's agreement and the first
+        stop. ``resources_by_node`` has the store and the ports of nodes that the session's snapshot lacks, by name;
+        these show whether a server has ended. Raises ``GateRefused``, also if a server outlives its stop.
         """
-        # the consent to an outage covers every objection, and waiting for the gate would prolong the outage
+        # a planned outage accepts every risk, and waiting for the gate would prolong the outage
         if nodes and not consent.is_outage:
             await self.session.observe()
             await self._ask_gate([node.name for node in nodes], operation, consent)
-        risky = set()
+        needing_restore_point: set[str] = set()
         if operation is Operation.RESTART:
-            for node in nodes:
-                self._require_no_veto(node, operation)
-            risky = {node.name for node in nodes if (await self.examine(node, operation)).needs_point}
+            needing_restore_point = await self._check_before_restart(nodes)
         if ready is not None:
             await ready()
+
         for node in nodes:
-            footprint = footprints[node.name] if footprints else footprint_in(self.session.cluster, node)
+            if resources_by_node:
+                resources = resources_by_node[node.name]
+            else:
+                resources = server_resources_in(self.session.cluster, node)
             observed = node_at(self.session.cluster, node)
             if observed is not None and observed.is_up:
+                # after a failure, the runner starts the nodes in this record again
                 self.session.launches.stopped[node.place.place] = StoppedNode(node, consent)
             if operation is Operation.STOP:
-                await self._end(node, footprint, operation)
+                await self._end(node, resources, operation)
             else:
-                await self._restart(node, footprint, is_risky=node.name in risky)
+                await self._restart(node, resources, is_risky=node.name in needing_restore_point)
+
+    async def _check_before_restart(self, nodes: Sequence[NodeShell]) -> set[str]:
+        """Check that nodes may start again, before any of them stops. Raises ``GateRefused``.
+
+        Return the names of those whose start needs a restore point.
+        """
+        for node in nodes:
+            self._require_start_permitted(node, Operation.RESTART)
+        needing_restore_point = set()
+        for node in nodes:
+            at_risk = await self.examine(node, Operation.RESTART)
+            if at_risk.needs_restore_point:
+                needing_restore_point.add(node.name)
+        return needing_restore_point
 
     async def start(self, node: NodeShell, consent: Consent, *, is_changed: bool = False) -> None:
-        """Read the cluster again, and start a node if the gate agrees now. First keep the streams that are at risk.
+        """Read the cluster again, and start a node if the gate finds that safe now. Raises ``GateRefused``.
 
-        With ``is_changed``, the command has changed the node's store or name. Raises ``GateRefused``.
+        First copy the streams that the server could delete to a restore point. If they need one while an earlier server
+        keeps running, only warn. ``consent`` has the risks that the user has accepted. With ``is_changed``, the command
+        has changed the node's store or name.
         """
         cluster = await self.session.observe()
         observed = node_at(cluster, node)
         if not consent.is_outage:
-            await self._ask_gate([observed.name if observed else node.name], Operation.START, consent)
-        self._require_no_veto(node, Operation.START)
-        footprint = footprint_in(cluster, node)
-        await self._require_whole_store(node, await self.net.find_store(node, cluster))
-        if not await sign_of_life(node, footprint):
+            name = observed.name if observed else node.name
+            await self._ask_gate([name], Operation.START, consent)
+        self._require_start_permitted(node, Operation.START)
+        resources = server_resources_in(cluster, node)
+        store = await self.net.find_store(node, cluster)
+        await self._require_whole_store(node, store)
+
+        has_running_process = bool(await sign_of_life(node, resources))
+        if not has_running_process:
             await self.keep_streams(node, is_changed=is_changed)
-        elif (await self.net.examine(node, cluster, is_changed=is_changed)).needs_point:
-            # if this server is shutting down, the next one would start without a restore point
-            if sign := await services.wait_for_end(node, footprint):
-                self.session.dialogue.warn(f"{node.name}: not started, because {sign}")
-                return
-            await self.session.observe()
-            await self.keep_streams(node, is_changed=is_changed)
+        else:
+            at_risk = await self.net.examine(node, cluster, is_changed=is_changed)
+            if at_risk.needs_restore_point:
+                # if this server is shutting down, the next one would start without a restore point
+                if why_not_ended := await services.wait_for_end(node, resources):
+                    self.session.dialogue.warn(f"{node.name}: not started, because {why_not_ended}")
+                    return
+                await self.session.observe()
+                await self.keep_streams(node, is_changed=is_changed)
+
+        # a server that starts with an empty store can drop the messages of interest streams
         empty_servers = [observed.peer_name] if observed and may_start_empty(observed) else []
         async with self.holding_interest(empty_servers):
-            await self._launch(node, footprint)
+            await self._launch(node, resources)
 
     def holding_interest(self, servers: Collection[str]) -> AbstractAsyncContextManager[None]:
-        """Return the context for a block after which the replicas of some ``servers`` begin again empty."""
+        """Return a context that protects the interest streams, for a block in which ``servers`` get empty replicas."""
         if not servers:
             return nullcontext()
         session = self.session
-        hold = InterestHold(session.cluster, servers, session.keys, session.dialogue, session.launches.has_any_exited)
-        return hold.around()
+        protection = InterestProtection(
+            session.cluster, servers, session.keys, session.dialogue, has_failed=session.launches.has_any_exited
+        )
+        return protection.around()
 
-    async def start_saved(self, node: NodeShell, footprint: Footprint) -> None:
+    async def start_saved(self, node: NodeShell, resources: ServerResources) -> None:
         """Start a node during a planned outage, for a command that has saved its store and compares it itself."""
-        await self._require_whole_store(node, footprint.store)
-        await self._launch(node, footprint)
+        await self._require_whole_store(node, resources.store)
+        await self._launch(node, resources)
 
     async def examine(
         self, node: NodeShell, operation: Operation, *, is_changed: bool = False, changed_with: Collection[str] = ()
-    ) -> AtRisk:
-        """Return the streams that a node's next start endangers. Raises ``GateRefused`` if they cannot be kept."""
+    ) -> StreamsAtRisk:
+        """Return the streams that a node's next start endangers. Raises ``GateRefused`` if their copy lacks room."""
         at_risk = await self.net.examine(node, self.session.cluster, is_changed=is_changed, changed_with=changed_with)
-        if at_risk.obstacle:
-            raise GateRefused((node.name,), operation, Objection(Ground.NEXT_START, at_risk.obstacle))
+        if at_risk.refusal:
+            raise GateRefused((node.name,), operation, Objection(Ground.NEXT_START, at_risk.refusal))
         return at_risk
 
     async def _ask_gate(self, names: Sequence[str], operation: Operation, consent: Consent) -> None:
-        if objections := await self.session.objections(names, operation, consent):
-            raise GateRefused(names, operation, objections[0])
+        """Raise ``GateRefused`` if an operation on these nodes has a risk that ``consent`` does not accept."""
+        if refusals := await self.session.objections(names, operation, consent):
+            raise GateRefused(names, operation, refusals[0])
 
-    def _require_no_veto(self, node: NodeShell, operation: Operation) -> None:
-        """Raise ``GateRefused`` if the gate forbids the next start of a node, whatever the consent."""
+    def _require_start_permitted(self, node: NodeShell, operation: Operation) -> None:
+        """Raise ``GateRefused`` if the gate forbids the next start of a node, whatever risks the user accepts."""
         cluster = self.session.cluster
         observed = node_at(cluster, node)
-        if observed is not None and (objection := Gate(cluster).veto(observed)):
-            raise GateRefused((node.name,), operation, objection)
+        if observed is None:
+            return
+        if refusal := Gate(cluster).veto(observed):
+            raise GateRefused((node.name,), operation, refusal)
 
     @staticmethod
     async def _require_whole_store(node: NodeShell, store: str) -> None:
-        """Raise ``GateRefused`` if a node waits for its copy of a store. No consent covers that."""
+        """Raise ``GateRefused`` if the copy of a store to this node is unfinished. The user cannot override that."""
         if store and await node.exists(f"{posixpath.dirname(store)}/{UNFINISHED_COPY}"):
             objection = Objection(Ground.NEXT_START, "The copy of its store is not complete", advice=repair_advice())
             raise GateRefused((node.name,), Operation.START, objection)
 
     async def keep_streams(self, node: NodeShell, *, is_changed: bool = False) -> None:
-        """Keep the streams at risk of a node that is down in the newest state. Its start does not copy them again."""
+        """Copy the endangered streams of a node to a restore point. The node must be down in the newest snapshot."""
         at_risk = await self.examine(node, Operation.START, is_changed=is_changed)
         await self.net.keep(node, at_risk, self.session.cluster)
 
-    async def _restart(self, node: NodeShell, footprint: Footprint, *, is_risky: bool) -> None:
-        """Restart a node. If it ``is_risky``, keep its streams while it is down."""
-        if not is_risky and footprint.outside_process is None and await services.restarts_in_one_step(node):
-            await self._launch(node, footprint, Operation.RESTART)
+    async def _restart(self, node: NodeShell, resources: ServerResources, *, is_risky: bool) -> None:
+        """Restart a node. If its start ``is_risky``, make a restore point while it is down.
+
+        Otherwise prefer a single restart command of the service manager, which completes even if the doctor exits.
+        """
+        if not is_risky and resources.outside_process is None and await services.restarts_in_one_step(node):
+            await self._launch(node, resources, Operation.RESTART)
             return
-        await self._end(node, footprint, Operation.RESTART)
+        await self._end(node, resources, Operation.RESTART)
         if is_risky:
             await self.session.observe()
             await self.keep_streams(node)
-        await self._launch(node, footprint)
+        await self._launch(node, resources)
 
-    async def _end(self, node: NodeShell, footprint: Footprint, operation: Operation) -> None:
+    async def _end(self, node: NodeShell, resources: ServerResources, operation: Operation) -> None:
         """Stop a node, and raise ``GateRefused`` unless its server has ended."""
         launches = self.session.launches
         launches.starting.pop(node.place.place, None)
         launches.failed.discard(node.place.place)
         launches.unstopped.discard(node.place.place)
-        if sign := await services.stop(node, footprint):
+        if why_not_ended := await services.stop(node, resources):
             launches.unstopped.add(node.place.place)
-            text = f"`{node.service_command('stop')}` does not stop it, and {sign}"
+            text = f"`{node.service_command('stop')}` does not stop it, and {why_not_ended}"
             advice = "If it was started by hand, end it and start its service. Otherwise use --service"
             raise GateRefused((node.name,), operation, Objection(Ground.UNKNOWN, text, advice=advice))
 
-    async def _launch(self, node: NodeShell, footprint: Footprint, operation: Operation = Operation.START) -> None:
-        """Start or restart a node's service, unless a server runs outside of it: two must never share a store.
+    async def _launch(
+        self, node: NodeShell, resources: ServerResources, operation: Operation = Operation.START
+    ) -> None:
+        """Start or restart a node's service, and record the attempt. Raises ``NodeFailed`` with the last log lines.
+
+        If a server runs outside of the service, only warn: two servers must never share a store.
 
         If ``key_starts`` has a context for the node, run the command inside that context, once. The context adds a
         signing key to the system account's JWT, which the server reads when it starts.
         """
         launches = self.session.launches
-        # look again, because a copy can have taken hours
-        if operation is Operation.START and await sign_of_life(node, footprint):
-            is_outside = node.place.place in launches.unstopped or has_no_process(await unit_state(node))
-            if is_outside:
+        directory = node.place.place
+        # look for a process again, because the copy to a restore point can have taken hours
+        if operation is Operation.START and await sign_of_life(node, resources):
+            has_outlived_stop = directory in launches.unstopped
+            if has_outlived_stop or has_no_process(await unit_state(node)):
                 self.session.dialogue.warn(f"{node.name}: not started, because a server runs outside of its service")
                 return
-        launch = await Launch.before_start(node, footprint)
-        self.session.net_state.note_start(node)
+        launch = await Launch.before_start(node, resources)
+        self.session.protection_state.note_start(node)
         adding_key = self.session.key_starts.pop(node.name, None)
         around_start = adding_key() if adding_key else nullcontext()
         async with around_start:
             try:
                 await services.control(node, operation)
             except NodeFailed as error:
-                launches.failed.add(node.place.place)
-                raise NodeFailed(f"{error}{await launches.quote(launch)}") from None
-            launches.failed.discard(node.place.place)
-            launches.starting[node.place.place] = launch
+                launches.failed.add(directory)
+                last_lines = await launches.quote(launch)
+                raise NodeFailed(f"{error}{last_lines}") from None
+            launches.failed.discard(directory)
+            launches.starting[directory] = launch
 
     def leave_stopped(self, node: NodeShell) -> None:
-        """Keep the way back after a failure from starting a node that this change has stopped."""
+        """Note that a node which this change has stopped must stay down, even after a failure of the plan."""
         self.session.launches.stopped.pop(node.place.place, None)
 
     async def retire(self, node: NodeShell) -> str:

@@ -24,7 +24,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation, doctor_line
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.identity import Token
-from symphony_doctor.model.keys import newest_token, system_account, trusted_signers
+from symphony_doctor.model.keys import newest_token, system_account
 from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import first_few, join_names, plural
@@ -62,7 +62,7 @@ class KeyPlan(Struct, frozen=True):
     is_extra: bool
     lines: tuple[str, ...]
     pauses: bool = False
-    """the restart costs a quorum, which needs the consent of ``--allow-pause``"""
+    """the restart costs a quorum, which needs the permit ``--allow-pause``"""
     spreads: bool = True
     """false if the other nodes get the JWT in another way, as in a join"""
 
@@ -181,17 +181,17 @@ def _plan_extra_restart(
     """Plan the cheapest safe restart of one of the ``candidates``, only to load the system account's new signing key.
 
     If none is safe, accept a pause of writes, provided that the missing peers never return: stale peers, or the nodes
-    in ``lost``. If ``lost`` is ``None``, never accept a pause. If no restart remains, refuse with the obstacles.
+    in ``lost``. If ``lost`` is ``None``, never accept a pause. If no restart remains, refuse with the reasons.
     """
     gate = Gate(cluster, is_preview=True)
     cheapest_first = sorted(candidates.values(), key=lambda candidate: _restart_cost(gate, access, candidate.node))
 
-    obstacles = {}
+    refusal_by_node = {}
     for node, shell, why_unsuitable in cheapest_first:
-        obstacle = why_unsuitable or restart_obstacle(gate, node, operation_for(node))
-        if not obstacle:
+        refusal = why_unsuitable or restart_obstacle(gate, node, operation_for(node))
+        if not refusal:
             return KeyPlan(node.name, is_extra=True, lines=(_ADD_KEY_LINE, *_restart_lines(gate, node, shell)))
-        obstacles[node.name] = obstacle
+        refusal_by_node[node.name] = refusal
 
     if lost is not None and needs_pause(cluster, lost):
         for node, shell, why_unsuitable in cheapest_first:
@@ -200,7 +200,7 @@ def _plan_extra_restart(
             if not restart_obstacle(gate, node, Operation.RESTART, pauses=True):
                 lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell), _PAUSE_LINE)
                 return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
-    return _refusal(gate, access, candidates, obstacles, lost or ())
+    return _refusal(gate, access, candidates, refusal_by_node, lost or ())
 
 
 def _restart_cost(gate: Gate, access: RepairAccess, node: Node) -> tuple[bool, int, bool]:
@@ -224,28 +224,35 @@ def _refusal(
     gate: Gate,
     access: RepairAccess,
     candidates: Mapping[str, _Candidate],
-    obstacles: Mapping[str, str],
+    refusal_by_node: Mapping[str, str],
     lost: Collection[str],
 ) -> Refusal:
-    """Explain why no node can restart for the key: the first two obstacles, the nodes that are cut off, and advice.
+    """Explain why no node can restart to load the system account's new signing key.
 
-    ``candidates`` are the nodes that the doctor can control, by name, and ``obstacles`` the reasons against their
-    restarts. ``lost`` nodes never return, so the advice omits them.
+    The text has the first two different reasons, the other nodes that are cut off, and advice. ``candidates`` are the
+    nodes that the doctor can control, by name, and ``refusal_by_node`` has the reason against the restart of each.
+    ``lost`` nodes never return, so the advice omits them.
     """
     cluster = gate.cluster
-    # the nodes by their reason, without their names in it
-    alike = by_key((reason.replace(name, ""), name) for name, reason in obstacles.items())
+    # group the nodes whose reasons differ only in the node's name
+    nodes_by_reason = by_key((reason.replace(name, ""), name) for name, reason in refusal_by_node.items())
     sentences = ["access to the system account needs one restart of a node"]
-    for first, *others in islice(alike.values(), 2):
-        sentences.append(obstacles[first] + (f"; the same for {join_names(others)}" if others else ""))
-    other_nodes = [node for node in cluster.nodes if node.name not in candidates]
-    sentences.extend(f"{node.name} is cut off" for node in other_nodes if is_cut_off(cluster, node))
+    for first_name, *other_names in islice(nodes_by_reason.values(), 2):
+        sentence = refusal_by_node[first_name]
+        if other_names:
+            sentence += f"; the same for {join_names(other_names)}"
+        sentences.append(sentence)
+    uncontrolled_nodes = [node for node in cluster.nodes if node.name not in candidates]
+    sentences.extend(f"{node.name} is cut off" for node in uncontrolled_nodes if is_cut_off(cluster, node))
     sentences.append(_refusal_advice(gate, access, candidates, lost))
-    return Refusal(". ".join(sentences), frozenset(_causes(gate, [candidates[name].node for name in obstacles])))
+
+    refused_nodes = [candidates[name].node for name in refusal_by_node]
+    causes = frozenset(_causes_of_refusals(gate, refused_nodes))
+    return Refusal(". ".join(sentences), causes)
 
 
-def _causes(gate: Gate, nodes: Sequence[Node]) -> Iterator[tuple[str, str]]:
-    """Yield the findings that can report why some nodes must not restart."""
+def _causes_of_refusals(gate: Gate, nodes: Sequence[Node]) -> Iterator[tuple[str, str]]:
+    """Yield the check code and the node name of each finding that can explain why these nodes must not restart."""
     for node in nodes:
         if node.is_down:
             yield from causes_of(Ground.CONFIGURATION, node.name)
@@ -260,7 +267,7 @@ def _refusal_advice(
 
     ``candidates`` are the nodes that the doctor can control, by name. In order of preference: give access to another
     node that is not permanently lost, name a service command, save or give up the data that a restart would lose, or
-    repair the obstacle that the refusal has named.
+    repair the fault that the refusal has named.
     """
     alternatives = [name for name in unread_key_candidates(gate.cluster, access) if name not in lost_nodes]
     if alternatives:
@@ -268,7 +275,8 @@ def _refusal_advice(
     if not candidates:
         return "Use --service for the command that restarts a node"
     for name, candidate in candidates.items():
-        if not candidate.why_unsuitable and gate.stopping((name,)).lost:
+        would_lose_data = not candidate.why_unsuitable and gate.stopping((name,)).lost
+        if would_lose_data:
             return f"Let the owners scale that data to 3 replicas, or give it up with `restart {name} --system-key`"
     return "Repair that first"
 
@@ -276,9 +284,8 @@ def _refusal_advice(
 def unread_key_candidates(cluster: Cluster, access: RepairAccess) -> list[str]:
     """Return the nodes whose files were not read, but which could probably restart for the system account's key."""
     gate = Gate(cluster, is_preview=True)
-    nodes_with_operator_seed = access.holders(trusted_signers(cluster), cluster)
-    if not nodes_with_operator_seed:
-        return []
+    if not access.nodes_with_operator_seed(cluster):
+        return []  # the key could not be signed into the JWT
     names = []
     for node in cluster.nodes:
         # a node has a directory only if the doctor was given access to its files
@@ -343,7 +350,10 @@ async def adding_key(change: Change, plan: KeyPlan) -> AsyncIterator[None]:
 
 
 async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
-    """Restart the plan's node so that it reads the key, and wait for it. Raises ``Outdated`` if it is unsuitable."""
+    """Restart the plan's node so that it loads the system account's new signing key, and wait until it has recovered.
+
+    Raises ``Outdated`` if a new diagnosis shows that the node cannot be used for this any more.
+    """
     session = change.session
     name = plan.node
     _, cluster = await session.diagnose()
@@ -353,14 +363,16 @@ async def _restart_for_key(change: Change, plan: KeyPlan) -> None:
         raise Outdated(f"{name} is unreachable")
     if reason := _why_unsuitable(cluster, node, shells[name]):
         raise Outdated(reason)
-    restarter = Restarter(change, consent_to_restart(cluster, node, pauses=plan.pauses))
+    accepted_risks = consent_to_restart(cluster, node, pauses=plan.pauses)
+    restarter = Restarter(change, accepted_risks)
     operation = operation_for(node)
     # without a quorum the node cannot become healthy, so wait only until it is up
     is_up_enough = not Gate(cluster).has_quorum
     async with session.locks.held(others=[shells[name]]):
-        before = await restarter.control(shells[name], operation)
+        diagnosis_before = await restarter.control(shells[name], operation)
+        former_server_id = server_id(cluster, name)
         await restarter.recover(
-            name, before, is_up_enough=is_up_enough, former=server_id(cluster, name), is_repair=True
+            name, diagnosis_before, is_up_enough=is_up_enough, former=former_server_id, is_repair=True
         )
 
 
@@ -388,14 +400,17 @@ class KeyAddition:
         return self._record is not None and bool(self._last_message)
 
     def cancel(self) -> None:
-        """Let the next start of the node happen without the key, unless that start is over."""
+        """Withdraw the key from the next start of the plan's node. This has no effect once the node has started."""
         self._session.key_starts.pop(self._plan.node, None)
 
     async def begin(self) -> None:
-        """Push the JWT with the new key to all servers if one server accepts that key already, as after an interrupt.
+        """Begin to add the doctor's signing key to the system account.
 
-        If none does or the push fails, schedule the key for the next start of the plan's node. A plan without a node
-        relies on the push, so it raises ``Outdated`` if no server accepts the key; ``finish`` retries a failed push.
+        If a server accepts the key already, as after an interrupt, push the JWT from there to all servers.
+        Otherwise, or if the
+        push fails, schedule the key for the next start of the plan's node. A plan without a node relies on the push,
+        so it
+        raises ``Outdated`` if no server accepts the key; ``finish`` retries a failed push.
         """
         async with self._reporting_failure():
             node = self._session.cluster.node(self._plan.node)
@@ -404,16 +419,19 @@ class KeyAddition:
                 self._session.key_starts[node.name] = self._around_start
                 return
             await self._load_key()
-            if await self._key.accepting():
+            accepting_servers = await self._key.accepting()
+            if accepting_servers:
                 self._begin_step()
                 self._needs_push = True
                 with suppress(RepairFailed):
-                    if await self._push_when_accepted(seconds=0.0):
+                    is_pushed = await self._push_when_accepted(seconds=0.0)
+                    if is_pushed:
                         await self._session.diagnose()
                         return
             if self._plan.node:
                 self._session.key_starts[self._plan.node] = self._around_start
             elif not self._needs_push:
+                # no push was begun, and the plan has no node that could load the key
                 raise Outdated("no server accepts the key")
 
     async def finish(self) -> None:
@@ -505,7 +523,11 @@ class KeyAddition:
     async def _complete_step(
         self, record: journals.StepRecord, key: system_key.SystemKey, accepting_servers: list[Endpoint]
     ) -> None:
-        """Push the key to the other servers if the plan includes that. Record the result, and print it if new."""
+        """Finish the journal's step for the system account's new key, which the ``accepting_servers`` have loaded.
+
+        First push the key to the other servers, if the plan includes that. Print the result unless it is the same as
+        before.
+        """
         if self._plan.spreads:
             accepted_count = await key.push(accepting_servers)
             # a node that is down needs another push later

@@ -124,7 +124,7 @@ class SystemKey(Struct, frozen=True):
         return temporary_user(Access(self.jwt.subject, resolvers.SUBJECTS), self.seed or "", time.time())
 
     async def accepting(self) -> list[Endpoint]:
-        """Return the servers that accept a user of the doctor's key."""
+        """Try a login with the doctor's key at each running server, and return those that accept it."""
         if not self.seed:
             return []
         return await accepting(self.endpoints, self._make_user(), self.seconds)
@@ -132,9 +132,9 @@ class SystemKey(Struct, frozen=True):
     async def write(self) -> None:
         """Write the JWT to the node's resolver file, without a backup. Raises ``NodeFailed``."""
         name = self.node.name
-        shell = self.repair_access.remote.get(name) or local_shell(
-            name, self.repair_access.directories[name], os.environ
-        )
+        shell = self.repair_access.remote.get(name)
+        if shell is None:
+            shell = local_shell(name, self.repair_access.directories[name], os.environ)
         await files.write(shell, self.path, self.jwt.text.encode(), kept="")
 
     async def push(self, through: Iterable[Endpoint]) -> int:
@@ -198,7 +198,8 @@ class SystemKey(Struct, frozen=True):
         ``entry`` is the journal's step that added the key. Raises ``RepairRefused`` if another node may have the key.
         """
         # an unfinished step may have left the key only in the file of the node that it names
-        if entry.phase != journals.DONE:
+        is_unfinished = entry.phase != journals.DONE
+        if is_unfinished:
             written_on = entry.parameters["node"]
             if written_on != self.node.name:
                 raise RepairRefused(
@@ -252,14 +253,18 @@ async def accepting(endpoints: Iterable[Endpoint], user: Credentials, seconds: f
 
 
 def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
-    """Return a node with the operator's seed, preferably a local one. Raises ``RepairRefused``."""
-    holders = [node for node, _ in repair_access.holders(trusted_signers(cluster), cluster)]
-    if holders and system_account(cluster):
-        local_holders = [node for node in holders if node.name not in repair_access.remote]
-        return local_holders[0] if local_holders else holders[0]
+    """Return a node whose symphony.config has the operator's seed, preferably one on this machine.
+
+    Without such a node, or if the system account is unknown, raise ``RepairRefused`` with the reason and advice.
+    """
+    seed_nodes = repair_access.nodes_with_operator_seed(cluster)
+    if seed_nodes and system_account(cluster):
+        local_nodes = [node for node in seed_nodes if node.name not in repair_access.remote]
+        return local_nodes[0] if local_nodes else seed_nodes[0]
     if not repair_access.uses_seeds:
         raise RepairRefused("no access to the system account. Omit --no-seeds, or use --creds FILE")
-    if operator_keys(cluster) and not trusted_signers(cluster):
+    have_no_common_operator = operator_keys(cluster) and not trusted_signers(cluster)
+    if have_no_common_operator:
         raise RepairRefused(f"the nodes trust different operators. {repair_advice()}")
     raise RepairRefused(
         "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
@@ -284,15 +289,15 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     """
     account = system_account(cluster) or ""
     trusted_keys = trusted_signers(cluster)
-    holder = seed_holder(repair_access, cluster)
-    node = holder
+    seed_node = seed_holder(repair_access, cluster)
+    node = seed_node
     if repair_access.has_files(name):
-        node = cluster.node(name) or holder
+        node = cluster.node(name) or seed_node
     if not has_resolver(node):
         raise RepairRefused(f"{node.name} has no resolver directory. {repair_advice()}")
     path = f"{node.account_files.where}/{account}.jwt"
 
-    symphony_config = await repair_access.symphony_config(holder.name) or b""
+    symphony_config = await repair_access.symphony_config(seed_node.name) or b""
     account_files = await repair_access.account_files(account, cluster.nodes)
     operator_seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
     trusted_seeds = {key: seed for key, seed in operator_seeds.items() if key in trusted_keys}

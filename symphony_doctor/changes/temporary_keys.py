@@ -26,7 +26,7 @@ from symphony_doctor.jetstream.renewing import connect_renewing
 from symphony_doctor.jetstream.resolvers import SUBJECTS
 from symphony_doctor.model.action import Access, RepairRefused
 from symphony_doctor.model.cluster import Cluster
-from symphony_doctor.model.keys import system_account, trusted_signers
+from symphony_doctor.model.keys import system_account
 from symphony_doctor.safety.server_files import versions_in
 from symphony_doctor.sources.nats.credentials import Credentials
 
@@ -60,7 +60,10 @@ class KeyRecord(Struct, frozen=True):
 
 
 class TemporaryKeys(Struct, frozen=True):
-    """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config."""
+    """The manager of temporary signing keys. It edits account JWTs with the operator's seed from symphony.config.
+
+    ``tell`` prints a warning, and ``seconds`` is the timeout of a connection. With ``are_lasting``, new keys stay.
+    """
 
     repair_access: RepairAccess
     journal: Journal
@@ -86,13 +89,13 @@ class TemporaryKeys(Struct, frozen=True):
         leftover_keys = KeyRecord(self.journal).leftovers()
         return [(account, public) for account, public in leftover_keys if cluster.account(account) is not None]
 
-    async def remove_left(self, cluster: Cluster) -> None:
+    async def remove_leftovers(self, cluster: Cluster) -> None:
         """Remove the keys that an interrupted repair has left. No other repair may be running.
 
         Without the access to edit account JWTs, only print a warning for each of these temporary signing keys.
         """
         leftover_keys = self.leftovers(cluster)
-        if not self.can_edit_accounts(cluster):
+        if not self.repair_access.can_edit_accounts(cluster):
             for account, public in leftover_keys:
                 self.tell(
                     f"account {account} still has the temporary signing key {public} of an interrupted "
@@ -102,13 +105,6 @@ class TemporaryKeys(Struct, frozen=True):
         async with self.clients(cluster) as clients:
             for account, public in leftover_keys:
                 await clients.remove_key(account, public)
-
-    def can_edit_accounts(self, cluster: Cluster) -> bool:
-        """Tell whether the repair has both a login to the system account and a seed of the operator."""
-        system = system_account(cluster)
-        if system is None or not self.repair_access.has_key(system, cluster):
-            return False
-        return bool(self.repair_access.holders(trusted_signers(cluster), cluster))
 
 
 class Login(Struct):
@@ -187,7 +183,12 @@ class AccountClients(AsyncExitStack):
                     await uninterrupted(self.remove_key(access.account, public))
 
     async def _credentials_for(self, access: Access) -> Credentials:
-        """Return a user of an account. Without credentials or a seed, add a signing key first, if that is allowed."""
+        """Return a user with the permissions of ``access``. Raises ``RepairRefused``.
+
+        Use supplied credentials or a seed from symphony.config. Without either, first add a signing key to the
+        account's
+        JWT, if that is allowed.
+        """
         account = access.account
         cluster = self.cluster
         can_add_key = self._access.can_make_key(account, cluster) and account not in self._access.given
@@ -210,7 +211,7 @@ class AccountClients(AsyncExitStack):
         """Tell whether the doctor may add a signing key to an account when the servers reject a login.
 
         It never does for supplied credentials. If an earlier command has left a lasting key in the account's JWT, the
-        consent to that key covers a temporary one in its place.
+        user's permission for that key covers a temporary one in its place.
         """
         details = self.cluster.account(account)
         has_lasting_key = details is not None and bool(details.token.key_salt)
@@ -220,14 +221,15 @@ class AccountClients(AsyncExitStack):
     async def _renew(self, login: Login) -> Credentials:
         """Replace the user of a login that the servers have rejected. Add a signing key again if needed."""
         logins, system = await self.open()
-        seed = await logins.restore_signer(
-            system, login.access.account, self._server_count, lasts=self._keys.are_lasting
-        )
-        login.user = temporary_user(login.access, seed, time.time(), self._lifetime)
+        login.user = await logins.log_in_again(system, login.access, self._server_count, lasts=self._keys.are_lasting)
         return login.user
 
     async def remove_key(self, account: str, public: str) -> None:
-        """Remove the temporary signing key ``public`` from an account and record that, or warn why it stays."""
+        """Remove the temporary signing key ``public`` from an account's JWT, and record that in the journal.
+
+        If the removal fails or is unconfirmed, only warn. The key stays in the journal, so the next repair removes
+        it.
+        """
         try:
             logins, system = await self.open()
             is_removed = await logins.remove_key(system, account, public, self._server_count)
@@ -262,18 +264,22 @@ class AccountClients(AsyncExitStack):
             return self._opened
 
     async def _create_logins(self) -> AccountLogins:
-        """Read the operator's seeds from the nodes, and return an editor of account JWTs that records its keys."""
+        """Read the operator's seeds from the nodes, and return the object that edits account JWTs with them.
+
+        Each temporary key that it adds is written to the journal, and noted for its removal at the end of the login.
+        """
 
         def record_key(account: str, public: str) -> None:
             KeyRecord(self._keys.journal).added(account, public)
             self._added_keys[account] = public
 
         configs = []
-        for node, _ in self._access.holders(trusted_signers(self.cluster), self.cluster):
+        for node in self._access.nodes_with_operator_seed(self.cluster):
             config = await self._access.symphony_config(node.name)
             configs.append(config or b"")
         # a running server returns the JWT in its file on request, so only the files of other nodes are read
         stopped_nodes = [node for node in self.cluster.nodes if not node.is_up]
+        # ``_credentials_for`` has already tried the supplied credentials, and has checked the permission for keys
         return AccountLogins(
             given={},
             symphony=b"\n".join(configs).decode("utf-8", "replace"),

@@ -70,7 +70,7 @@ def identity_of(cluster: Cluster) -> str:
 
 
 def may_concern(work: Work, cluster: Cluster) -> bool:
-    """Tell whether some work is that of a cluster. If a timeout hides the cluster's identity, it may be."""
+    """Tell whether the work may belong to this cluster. If a timeout hides the cluster's identity, any work may."""
     if work.identity == identity_of(cluster):
         return True
     configs = (node.nats_config for node in cluster.nodes)
@@ -199,7 +199,10 @@ class WorkFile:
 
 
 def _write_locked(path: Path, work: Work) -> int:
-    """Replace a file in one step, and return the handle that holds its lock."""
+    """Replace the file at ``path`` atomically with the JSON of ``work``, and return the descriptor that locks it.
+
+    The new file is locked before it gets its name, so no reader takes the work for abandoned.
+    """
     temporary = path.with_name(f".{path.name}")
     handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     try:

@@ -44,7 +44,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.server import Greeting
 from symphony_doctor.operations.files import make_directories
-from symphony_doctor.operations.processes import Footprint
+from symphony_doctor.operations.processes import ServerResources
 from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.safety.gate import OUTAGE, Consent, Ground, Objection
@@ -73,7 +73,10 @@ _STREAMS_PER_BATCH: Final = 256
 """Streams that are recorded, changed and compared together."""
 
 _KEY_RESTART: Final = Consent(planned=frozenset({Ground.QUORUM, Ground.REPLICAS, Ground.SINGLE_COPY, Ground.UNKNOWN}))
-"""The restart of a new node that was started by hand. The lost peer still counts, so the meta group can pause."""
+"""The accepted risks when a new node that was started by hand restarts to load the system account's key.
+
+The lost peer still counts as a member, so the meta group can pause.
+"""
 
 Tell = Callable[[str], None]
 Work = Callable[[JetStream, Sequence[StreamRecord]], Awaitable[None]]
@@ -87,7 +90,7 @@ class JoinFailed(NotDoneError):  # noqa: N818 - named by what it is
 
 
 def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
-    """Return the request for evidence of some nodes, under their names in the plan."""
+    """Return a request that reads only these nodes, under their names in the plan, with the login of ``access``."""
     return Request(
         directories=tuple(replace(node.shell.place, name=node.name) for node in nodes),
         servers=tuple(server_address(f"nats://{node.client}", "--creds") for node in nodes),
@@ -100,37 +103,48 @@ def request_for(access: Request, nodes: Sequence[PlannedNode]) -> Request:
 
 
 def service_shell(node: PlannedNode) -> NodeShell:
-    """Return a node's shell under its server's name, for the gate. ``{node}`` stays the name that the user gave."""
+    """Return a node's shell under its server's name, by which the gate knows the node.
+
+    The placeholder ``{node}`` in its service command is filled in before that, with the name that the user gave.
+    """
     return replace(node.shell, name=node.name, service=node.shell.filled(node.shell.service))
 
 
-def _footprint_of(files: NodeFiles) -> Footprint:
-    return Footprint.of(files.shell, files.config, f"{files.store}/jetstream")
+def _configured_resources(files: NodeFiles) -> ServerResources:
+    return ServerResources.of(files.shell, files.config, f"{files.store}/jetstream")
 
 
 async def find_endpoint(client: str, access: Request) -> tuple[Endpoint, Greeting] | Missing:
-    """Return how to connect to a client port, ``host:port``, and the greeting of the server there."""
+    """Read the greeting (the INFO line) of the server at the address ``client``, which is ``host:port``.
+
+    Return how to connect to that server, and the greeting; ``Missing`` if it does not respond.
+    """
     host, _, port = client.rpartition(":")
-    found = (await greet(host.strip("[]"), int(port), Deadline.after(access.seconds))).greeting
-    if isinstance(found, Missing):
-        return found
-    tls = access.tls.context(client) if found.value.tls_required else None
-    return Endpoint(client, tls, found.value.tls_first), found.value
+    response = await greet(host.strip("[]"), int(port), Deadline.after(access.seconds))
+    if isinstance(response.greeting, Missing):
+        return response.greeting
+    greeting = response.greeting.value
+    tls = access.tls.context(client) if greeting.tls_required else None
+    return Endpoint(client, tls, greeting.tls_first), greeting
 
 
 async def require_tested(nodes: Sequence[PlannedNode], access: Request, recorded: str = "") -> str:
-    """Raise ``InputError`` if a node runs an untested version. Return the primary's version, else the ``recorded``."""
-    configured = [node for node in nodes if node.before.config is not None]
-    endpoints = await asyncio.gather(*(find_endpoint(node.before.client, access) for node in configured))
-    versions = {nodes[0].name: recorded} if recorded else {}
-    versions |= {
-        node.name: endpoint[1].version
-        for node, endpoint in zip(configured, endpoints, strict=True)
-        if isinstance(endpoint, tuple)
-    }
-    if reason := untested(versions):
+    """Raise ``InputError`` if a node runs a NATS version with which the doctor was not tested.
+
+    The first of the ``nodes`` is the primary. If it does not respond, its ``recorded`` version from an earlier call
+    counts. Return the primary's version; empty if it is unknown.
+    """
+    primary = nodes[0]
+    configured_nodes = [node for node in nodes if node.before.config is not None]
+    responses = await asyncio.gather(*(find_endpoint(node.before.client, access) for node in configured_nodes))
+    version_by_node = {primary.name: recorded} if recorded else {}
+    for node, response in zip(configured_nodes, responses, strict=True):
+        if isinstance(response, tuple):
+            _, greeting = response
+            version_by_node[node.name] = greeting.version
+    if reason := untested(version_by_node):
         raise InputError(f"{reason}. Nothing was changed")
-    return versions.get(nodes[0].name, "")
+    return version_by_node.get(primary.name, "")
 
 
 class JoinContext:
@@ -145,6 +159,7 @@ class JoinContext:
     def __init__(
         self, nodes: Sequence[PlannedNode], record: JoinRecord, file: RecordFile, session: ChangeSession
     ) -> None:
+        """Prepare a join of ``nodes``, whose progress is in ``record`` and is saved to ``file``. Nothing is read."""
         self.nodes = tuple(nodes)
         self.primary = self.nodes[0]
         self.others = self.nodes[1:]
@@ -154,33 +169,43 @@ class JoinContext:
         self.tell = session.dialogue.tell
         self.confirmed: Collection[str] = ()
         """the names that confirm losses found during a resumed join, which has no plan to confirm them in"""
-        self._runs: dict[str, bool] = {}
-        self._keys = KeyRecord(session.journal)
-        self._accounts = {*record.keys, *(stream.account for stream in record.streams)}
+        self._is_running_by_name: dict[str, bool] = {}
+        """true for the nodes that this join has started, false for those that it has stopped; others are absent"""
+        self._key_record = KeyRecord(session.journal)
+        self._used_accounts = {*record.keys, *(stream.account for stream in record.streams)}
+        """the accounts to which this join or an earlier call of it may have added a temporary signing key"""
         self._endpoint = Endpoint(self.primary.client)
         self.server_name = self.primary.name
         """the name under which the primary's server runs now"""
+        # Not ``session.keys``, which removes a key when its login ends, and needs a snapshot with running servers.
+        # A join adds its keys before the first stop, and keeps them through all restarts until ``remove_keys``.
         self.logins = AccountLogins(
             by_account(session.options.credentials),
             (self.primary.before.symphony or b"").decode("utf-8", "replace"),
             makes_keys=session.options.temporary_keys,
-            note=self._keys.added,
+            note=self._key_record.added,
             files=self._account_files,
             lifetime=_LOGIN_SECONDS,
         )
 
     @asynccontextmanager
     async def change(self, question: str, verify: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[None]:
-        """Confirm, lock all nodes that exist, and ``verify`` the plan. Nodes can stop and start only in this block."""
-        existing = [node.shell for node in self.nodes if await node.shell.exists(node.shell.directory)]
-        async with self.session.change(question, nodes=existing) as self.current_change:
+        """Ask the user the ``question``, and lock all nodes that exist. Nodes can stop and start only in this block.
+
+        Under the locks, raise ``Outdated`` if another join has written the record since it was loaded. Then call
+        ``verify``, which raises if the plan is no longer right. From then on, the session reads all nodes of the join.
+        """
+        existing_shells = [node.shell for node in self.nodes if await node.shell.exists(node.shell.directory)]
+        async with self.session.change(question, nodes=existing_shells) as change:
+            self.current_change = change
             if self.file.has_changed():
                 raise Outdated("another join has run")
             if verify is not None:
                 await verify()
+            # earlier releases wrote temporary signing keys to the record; move them to the journal, for their removal
             for account, keys in self.record.keys.items():
                 for key in keys:
-                    self._keys.added(account, key)
+                    self._key_record.added(account, key)
             self.record.keys = {}
             self.session.read_from(request_for(self.session.request, self.nodes))
             yield
@@ -206,7 +231,7 @@ class JoinContext:
         self.save()
 
     async def note(self, node_index: int, path: str, kept: str) -> None:
-        """Record a path and its backup before it is replaced. A repeated attempt keeps the first entry."""
+        """Record a path and its backup ``kept`` before it is replaced. A repeated attempt keeps the first entry."""
         if not self.record.is_noted(node_index, path):
             is_new = not await self.nodes[node_index].shell.exists(path)
             self.record.kept.append(Kept(node_index, path, kept, is_new))
@@ -229,57 +254,74 @@ class JoinContext:
         consent: Consent = OUTAGE,
         verify: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """Stop nodes, one after the other. ``verify`` runs after the gate, and can prevent the stop by raising.
+        """Stop nodes one after the other, except those that this join has already stopped. Raises ``GateRefused``.
 
-        Without a ``consent``, the stop is part of the planned outage, which begins right after ``check_stops``.
+        ``consent`` has the accepted risks. By default these are all, because the stop is part of the planned outage
+        that ``check_stops`` has just checked. ``verify`` runs after the gate has agreed, and can prevent the stop by
+        raising.
         """
-        running = [node for node in nodes if self._runs.get(node.name) is not False]
+        nodes_to_stop = [node for node in nodes if self._is_running_by_name.get(node.name) is not False]
 
-        async def ready() -> None:
+        async def before_first_stop() -> None:
             if verify is not None:
                 await verify()
-            for node in running:
-                self._runs.pop(node.name, None)  # unknown, if the stop fails
+            for node in nodes_to_stop:
+                self._is_running_by_name.pop(node.name, None)  # its state is unknown if the stop fails
                 self.tell(f"Stopping {node.name}")
 
-        footprints = {node.name: self._footprint(node, node.before) for node in running}
-        await self.current_change.stop([*map(service_shell, running)], consent, ready=ready, footprints=footprints)
-        self._runs |= {node.name: False for node in running}
+        resources_by_node = {node.name: self._server_resources(node, node.before) for node in nodes_to_stop}
+        shells = [service_shell(node) for node in nodes_to_stop]
+        await self.current_change.stop(shells, consent, ready=before_first_stop, resources_by_node=resources_by_node)
+        for node in nodes_to_stop:
+            self._is_running_by_name[node.name] = False
 
     async def start(self, nodes: Iterable[PlannedNode]) -> None:
-        """Start nodes, one after the other."""
+        """Start nodes one after the other, except those that this join has already started."""
         for node in nodes:
-            if not self._runs.pop(node.name, None):
+            # remove the entry meanwhile, because the node's state is unknown if the start fails
+            is_running = self._is_running_by_name.pop(node.name, False)
+            if not is_running:
                 self.tell(f"Starting {node.name}")
-                await self.current_change.start_saved(service_shell(node), self._footprint(node, node.after))
-            self._runs[node.name] = True
+                await self.current_change.start_saved(service_shell(node), self._server_resources(node, node.after))
+            self._is_running_by_name[node.name] = True
 
-    def _footprint(self, node: PlannedNode, files: NodeFiles) -> Footprint:
+    def _server_resources(self, node: PlannedNode, files: NodeFiles) -> ServerResources:
         """Return the store and the ports of a node with its old or new ``files``.
 
         A new node on the primary's machine can have a copy of the primary's files, whose ports are not its own.
         """
-        footprint = _footprint_of(files)
+        resources = _configured_resources(files)
         is_beside_primary = node is not self.primary and files.machine == self.primary.before.machine
-        return footprint.without([_footprint_of(self.primary.before)]) if is_beside_primary else footprint
+        return resources.without([_configured_resources(self.primary.before)]) if is_beside_primary else resources
 
     async def get_system_account(self, node: PlannedNode) -> None:
-        """Log in to the system account, if the join began without it. ``node`` brings the key with a start."""
+        """Give the session a login to the system account, if the join began without one. Raises ``JoinFailed``.
+
+        If the doctor has no key for that account, add a signing key to its JWT. A server reads the changed JWT only at
+        its start, so ``node`` is started or restarted for it.
+        """
         session = self.session
         request = self.session.request
         if request.credentials is not None:
             return
+        extends_running_cluster = self.record.grows
         # without a quorum the primary is alone, and the new nodes get the key with its accounts
-        session.read_from(request if self.record.grows else request_for(request, (node,)))
-        if lacks_system_account(await session.observe(), session.access):
-            plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=self.record.grows)
+        session.read_from(request if extends_running_cluster else request_for(request, (node,)))
+        cluster = await session.observe()
+        if lacks_system_account(cluster, session.access):
+            plan = KeyPlan(node.name, is_extra=False, lines=(), spreads=extends_running_cluster)
             async with adding_key(self.current_change, plan):
-                if node.name in session.key_starts:
-                    await self.stop((node,), _KEY_RESTART if node.is_member and self.record.grows else OUTAGE)
+                # the node is not listed there if a push of the key was enough
+                needs_restart = node.name in session.key_starts
+                if needs_restart:
+                    accepted_risks = _KEY_RESTART if node.is_member and extends_running_cluster else OUTAGE
+                    await self.stop((node,), accepted_risks)
                 await self.start((node,))
-            if lacks_system_account(await session.observe(), session.access):
+            cluster = await session.observe()
+            if lacks_system_account(cluster, session.access):
                 raise JoinFailed(f"no access to the system account. Check the log of {node.name}")
-        session.read_from(replace(request, credentials=await system_user(session.access, session.cluster)))
+        credentials = await system_user(session.access, session.cluster)
+        session.read_from(replace(request, credentials=credentials))
 
     @asynccontextmanager
     async def holding_interest(self) -> AsyncIterator[None]:
@@ -294,30 +336,36 @@ class JoinContext:
         return Restarter(self.current_change, Consent(pauses=True))
 
     async def restart(self, system: JetStream, node: PlannedNode, why: str) -> bool:
-        """Restart a node, unless the gate objects or it may have an only copy in memory. Return true if it restarted.
+        """Restart a node if that is safe, and print ``why``. Return true if it restarted; otherwise print the refusal.
 
-        This helps if routes have missed subscriptions, as on a busy machine.
+        A restart helps if routes have missed subscriptions, as on a busy machine. It is unsafe if the gate refuses it,
+        or if the node may have the only replica of a stream in memory.
         """
 
-        async def verify() -> None:
-            if await read_state(system, node.name) is None:
-                is_safe = self.record.grows or self.record.phase is Phase.PREPARED
-            else:
-                in_memory = volatile(await self.streams(system, (node.name,)))
-                is_safe = not any(stream.last and stream.config["num_replicas"] == 1 for stream in in_memory)
-            if not is_safe:
-                objection = Objection(Ground.MEMORY, "It may have the only copy of a stream in memory")
-                raise GateRefused((node.name,), Operation.STOP, objection)
+        async def require_no_loss_in_memory() -> None:
+            if await self._may_lose_memory_stream(system, node):
+                refusal = Objection(Ground.MEMORY, "It may have the only copy of a stream in memory")
+                raise GateRefused((node.name,), Operation.STOP, refusal)
             self.tell(f"Restarting {node.name}, because {why}")
 
+        # a cluster that this join creates has no clients yet that rely on its quorum
+        accepted_risks = consent_of_join(returns=True, keeps_quorum=self.record.grows)
         try:
-            # a cluster that this join creates has no clients yet that rely on its quorum
-            await self.stop((node,), consent_of_join(returns=True, keeps_quorum=self.record.grows), verify)
+            await self.stop((node,), accepted_risks, require_no_loss_in_memory)
         except GateRefused as error:
             self.tell(str(error))
             return False
         await self.start((node,))
         return True
+
+    async def _may_lose_memory_stream(self, system: JetStream, node: PlannedNode) -> bool:
+        """Tell whether a node may have the only replica of a stream in memory that has had messages."""
+        if await read_state(system, node.name) is None:
+            # The server does not respond. Trust it only if it is added to an existing cluster, or if the join has given
+            # no stream to a new node yet.
+            return not (self.record.grows or self.record.phase is Phase.PREPARED)
+        memory_streams = volatile(await self.streams(system, (node.name,)))
+        return any(stream.last and stream.config["num_replicas"] == 1 for stream in memory_streams)
 
     # --- servers -----------------------------------------------------------------------------------------------------
 
@@ -328,37 +376,44 @@ class JoinContext:
 
     @asynccontextmanager
     async def system(self) -> AsyncIterator[JetStream]:
-        """Connect to the primary as a user of the system account; wait while it starts."""
-        access = self.session.request
-        if access.credentials is None:
+        """Wait until the primary accepts clients, and yield a client of the system account that is connected to it.
+
+        Raises ``JoinFailed`` without credentials or after a timeout, and ``NodeFailed`` if a started process has
+        exited.
+        """
+        request = self.session.request
+        if request.credentials is None:
             raise JoinFailed("system-account credentials are missing. Use --creds FILE")
-        # it accepts clients only after it has loaded all streams
-        seconds = _RESPONSE_SECONDS + sum(
+        # a server accepts clients only after it has loaded all streams
+        load_seconds = sum(
             _LOAD_SECONDS_PER_STREAM + stream.size / _LOADED_BYTES_PER_SECOND for stream in self.record.streams
         )
         async for attempt in poll(every=_POLL_SECONDS):
-            if isinstance(found := await find_endpoint(self.primary.client, access), tuple):
-                # a single instance can have no name yet
-                self._endpoint = found[0]
-                self.server_name = found[1].server_name
+            response = await find_endpoint(self.primary.client, request)
+            if isinstance(response, tuple):
+                self._endpoint, greeting = response
+                # a single instance may not have its planned server name yet
+                self.server_name = greeting.server_name
                 break
             await self.session.launches.require_running()
-            if attempt.waited > seconds:
-                raise JoinFailed(f"{self.primary.name} does not respond: {found.why}")
-        async with self._connected(access.credentials, self.primary.name) as client:
+            if attempt.waited > _RESPONSE_SECONDS + load_seconds:
+                raise JoinFailed(f"{self.primary.name} does not respond: {response.why}")
+        async with self._connect(request.credentials, self.primary.name) as client:
             yield client
 
     @asynccontextmanager
-    async def _connected(
-        self, login: Credentials, subject: str, renew: Renew | None = None
-    ) -> AsyncIterator[JetStream]:
+    async def _connect(self, login: Credentials, label: str, renew: Renew | None = None) -> AsyncIterator[JetStream]:
+        """Yield a client that is connected to the primary. ``renew`` makes a new user if the server rejects ``login``.
+
+        A failed login or request in the block raises ``JoinFailed``, whose message begins with ``label``.
+        """
         try:
             async with connect_renewing([self._endpoint], login, self.session.request.seconds, renew) as client:
                 yield client
         except GateRefused:
-            raise
+            raise  # it is a ``RepairFailed`` too, but has a complete message
         except (RepairFailed, RepairRefused, RepairUncertain) as error:
-            raise JoinFailed(f"{subject}: {error}") from None
+            raise JoinFailed(f"{label}: {error}") from None
 
     @asynccontextmanager
     async def all_running(self) -> AsyncIterator[JetStream]:
@@ -370,19 +425,18 @@ class JoinContext:
 
     async def state(self, system: JetStream, server: str = "") -> ServerState:
         """Return what a server reports of itself, by default the primary."""
-        if state := await until(
-            lambda: read_state(system, server or self.server_name), _RESPONSE_SECONDS, _POLL_SECONDS
-        ):
-            return state
-        raise JoinFailed(f"{server or self.primary.name} does not respond to requests of the system account")
+        state = await until(lambda: read_state(system, server or self.server_name), _RESPONSE_SECONDS, _POLL_SECONDS)
+        if not state:
+            raise JoinFailed(f"{server or self.primary.name} does not respond to requests of the system account")
+        return state
 
     async def verify_versions(self, system: JetStream, servers: Iterable[str]) -> None:
-        """Raise ``JoinFailed`` for an untested version. The plan cannot know that of a node that is down."""
+        """Raise ``JoinFailed`` if a server runs an untested NATS version. The plan cannot see a node that is down."""
         if reason := untested({name: (await self.state(system, name)).version for name in servers}):
             raise JoinFailed(reason)
 
     async def room(self) -> Room:
-        """Return the current room of the cluster."""
+        """Read the cluster again, and return the room that its servers and accounts have for replicas."""
         return Room.of_cluster(await self.session.observe())
 
     async def leader(self, system: JetStream) -> ServerState | None:
@@ -391,32 +445,46 @@ class JoinContext:
         return await read_state(system, name) if name else None
 
     async def members(self, system: JetStream, wanted: Iterable[str] = ()) -> None:
-        """Wait until all nodes, or the ``wanted``, are current in the meta group; restart a new one that is late."""
-        names = {*wanted} or {node.name for node in self.nodes}
-        restarted = False
+        """Wait until the meta leader reports the ``wanted`` nodes, by default all, as current. Raises ``JoinFailed``.
+
+        A new node that is still missing after ``_LATE_NODE_SECONDS`` is restarted once, because its routes may have
+        missed subscriptions.
+        """
+        wanted_names = set(wanted) or {node.name for node in self.nodes}
+        timeout_seconds = 3 * _LATE_NODE_SECONDS
+        has_tried_restart = False
         leader = None
-        missing = names
-        async for attempt in poll(3 * _LATE_NODE_SECONDS, _POLL_SECONDS):
+        missing_names = wanted_names
+        async for attempt in poll(timeout_seconds, _POLL_SECONDS):
             leader = await self.leader(system)
-            missing = names - {leader.name, *leader.peers} if leader is not None else names
-            if not missing:
+            member_names = set() if leader is None else {leader.name, *leader.peers}
+            missing_names = wanted_names - member_names
+            if not missing_names:
                 return
             await self.session.launches.require_running()
-            if attempt.waited > _LATE_NODE_SECONDS and not restarted:
-                restarted = True
-                for node in self.others:
-                    if node.name in missing and not node.is_member:
-                        await self.restart(system, node, "the meta group does not have it yet")
+            if attempt.waited > _LATE_NODE_SECONDS and not has_tried_restart:
+                has_tried_restart = True
+                late_new_nodes = [node for node in self.others if node.name in missing_names and not node.is_member]
+                for node in late_new_nodes:
+                    await self.restart(system, node, "the meta group does not have it yet")
         if leader is None:
-            raise JoinFailed(f"no meta leader within {3 * _LATE_NODE_SECONDS:g} s. Check the routes between the nodes")
-        raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing))}. Check their logs")
+            raise JoinFailed(f"no meta leader within {timeout_seconds:g} s. Check the routes between the nodes")
+        raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing_names))}. Check their logs")
 
     async def remove(self, system: JetStream, name: str) -> None:
-        """Remove a node that is down from the meta group, which gives its replicas to other nodes."""
+        """Remove a node that is down from the meta group, which gives its replicas to other nodes.
+
+        Retry until the meta leader confirms the removal. Raises ``JoinFailed`` if the node stays up, or no server
+        leads.
+        """
         self.tell(f"Removing {name} from the cluster")
         async for _ in poll(_RESPONSE_SECONDS, _POLL_SECONDS):
             leader = await self.leader(system)
-            if leader is not None and name not in leader.peers and await _is_removed(system, name):
+            # ``peers`` are the current ones, and a node that still follows the leader must not be removed
+            if leader is None or name in leader.peers:
+                continue
+            is_removed = await _request_removal(system, name)
+            if is_removed:
                 if warning := await store_removal(system, leader.name):
                     self.tell(warning)
                 return
@@ -433,29 +501,36 @@ class JoinContext:
 
     async def blocked_accounts(self, system: JetStream, streams: Sequence[StreamRecord]) -> dict[str, str]:
         """Return the accounts that have data but allow no login, each with the reason."""
-        accounts = dict.fromkeys(stream.account for stream in with_own_data(streams))
-        return {account: why for account in accounts if (why := await self.logins.obstacle(system, account))}
+        reason_by_account = {}
+        for account in dict.fromkeys(stream.account for stream in with_own_data(streams)):
+            if reason := await self.logins.obstacle(system, account):
+                reason_by_account[account] = reason
+        return reason_by_account
 
     async def _account_files(self, account: str) -> list[bytes]:
         """Read an account's JWT file on each node, because a stopped node can have the newest."""
         return [await node.shell.read(f"{node.before.accounts}/{account}.jwt") or b"" for node in self.nodes]
 
     async def enter_accounts(self, then: Callable[[], Awaitable[None]]) -> None:
-        """Test the login to every account before any stop, ``then`` run a last test. A failure leaves no key."""
-        async with self.system() as system:
-            servers = len(self.record.members) or 1
-            state = await self.state(system)
-            answers = bool(state.leader) or not state.is_clustered
+        """Test the login to every account with data, before any node stops. Afterwards run the further check ``then``.
 
-            async def work(client: JetStream, _: Sequence[StreamRecord]) -> None:
-                if answers:
+        The logins can add temporary signing keys, which stay for the join. If anything fails, they are removed again.
+        """
+        async with self.system() as system:
+            server_count = len(self.record.members) or 1
+            state = await self.state(system)
+            # a cluster without a meta leader does not respond to JetStream requests, so only the login is tested there
+            has_jetstream_api = bool(state.leader) or not state.is_clustered
+
+            async def read_account_info(client: JetStream, _: Sequence[StreamRecord]) -> None:
+                if has_jetstream_api:
                     await client.read(ACCOUNT_INFO, object)
 
             try:
-                await self.in_accounts(system, with_own_data(self.record.streams), work, servers)
+                await self.in_accounts(system, with_own_data(self.record.streams), read_account_info, server_count)
                 await then()
             except BaseException:
-                await self.remove_keys(system, servers)
+                await self.remove_keys(system, server_count)
                 raise
 
     async def in_accounts(
@@ -467,20 +542,23 @@ class JoinContext:
         *,
         skipped: Skipped | None = None,
     ) -> None:
-        """Run ``work`` on the streams of each account, logged in as a user of that account.
+        """Call ``work`` for batches of the ``streams``, each time with a client that is logged in to their account.
 
-        An account without credentials is an error, unless ``skipped`` is set. Then that gets its streams.
+        Accounts are processed concurrently. If a login needs a temporary signing key, the ``system`` client pushes it,
+        and at least ``servers`` servers must respond. An account without any login raises ``JoinFailed``, unless the
+        function ``skipped`` is given; that is then called with its batches.
         """
-        grouped = by_key((stream.account, stream) for stream in streams)
-        self._accounts.update(grouped)
+        streams_by_account = by_key((stream.account, stream) for stream in streams)
+        self._used_accounts.update(streams_by_account)
 
-        async def in_account(account: str) -> None:
-            of_account = grouped[account]
-            for start in range(0, len(of_account), _STREAMS_PER_BATCH):
-                batch = of_account[start : start + _STREAMS_PER_BATCH]
-                if (login := await self.logins.log_in(system, account, servers)) is not None:
+        async def process_account(account: str) -> None:
+            account_streams = streams_by_account[account]
+            for start in range(0, len(account_streams), _STREAMS_PER_BATCH):
+                batch = account_streams[start : start + _STREAMS_PER_BATCH]
+                login = await self.logins.log_in(system, account, servers)
+                if login is not None:
                     renew = self.logins.renewal(system, account, servers)
-                    async with self._connected(login, f"account {account}", renew) as client:
+                    async with self._connect(login, f"account {account}", renew) as client:
                         await work(client, batch)
                 elif skipped is not None:
                     skipped(batch)
@@ -489,22 +567,29 @@ class JoinContext:
                         f"no credentials for account {account}. Use --temporary-keys or --repair-creds FILE"
                     )
 
-        await for_each(in_account, grouped, _ACCOUNTS_AT_ONCE)
+        await for_each(process_account, streams_by_account, _ACCOUNTS_AT_ONCE)
 
     async def left_keys(self) -> list[tuple[str, str]]:
-        """Return the temporary signing keys in the primary's accounts. The journal also has those of other clusters."""
-        files = {*await self.primary.shell.names(self.primary.before.accounts)}
+        """Return the account and public key of each temporary signing key that is still to be removed.
+
+        The journal also has keys of other clusters. So only the accounts of this join, or in the primary's resolver,
+        count.
+        """
+        jwt_files = set(await self.primary.shell.names(self.primary.before.accounts))
         return [
             (account, key)
-            for account, key in self._keys.leftovers()
-            if account in self._accounts or f"{account}.jwt" in files
+            for account, key in self._key_record.leftovers()
+            if account in self._used_accounts or f"{account}.jwt" in jwt_files
         ]
 
     async def remove_keys(self, system: JetStream, servers: int) -> None:
-        """Remove the temporary signing keys from all accounts. The journal keeps those that may be left."""
+        """Remove the temporary signing keys from all accounts. At least ``servers`` servers must confirm each removal.
+
+        A key whose removal is unconfirmed stays in the journal, with a warning.
+        """
         for account, key in await self.left_keys():
             if await self.logins.remove_key(system, account, key, servers):
-                self._keys.removed(account, key)
+                self._key_record.removed(account, key)
             else:
                 self.tell(
                     f"WARNING: account {account} may still have the temporary signing key {key}: not every server "
@@ -516,68 +601,81 @@ class JoinContext:
     def ask_about(self, losses: Sequence[NamedLoss]) -> None:
         """Let a person at a terminal confirm losses that the plan could not show."""
         for loss in losses:
-            is_open = loss.key not in self.record.confirmed and loss.name not in self.confirmed
-            if is_open and self.session.dialogue.agrees_to_loss(loss.text, loss.name):
+            is_unconfirmed = loss.key not in self.record.confirmed and loss.name not in self.confirmed
+            if is_unconfirmed and self.session.dialogue.agrees_to_loss(loss.text, loss.name):
                 self.record.confirmed += (loss.key,)
 
     def require_confirmed(self, losses: Sequence[NamedLoss]) -> None:
-        """Record losses that the plan could not show. Raises ``JoinFailed`` unless the user has confirmed them."""
+        """Warn of losses that the plan could not show, and add them to the record.
+
+        Raises ``JoinFailed`` unless the user has confirmed each of them by name.
+        """
         new_losses = [loss for loss in losses if loss.key not in self.record.confirmed]
-        if unconfirmed := [loss for loss in new_losses if loss.name not in self.confirmed]:
+        unconfirmed = [loss for loss in new_losses if loss.name not in self.confirmed]
+        if unconfirmed:
+            descriptions = ". ".join(loss.text for loss in unconfirmed)
             options = " ".join(dict.fromkeys(confirmation(loss.name) for loss in unconfirmed))
-            raise JoinFailed(f"{'. '.join(loss.text for loss in unconfirmed)}. To confirm that, use {options}")
+            raise JoinFailed(f"{descriptions}. To confirm that, use {options}")
         for loss in new_losses:
             self.tell(f"WARNING: {loss.text}.")
         self.record.confirmed += tuple(dict.fromkeys(loss.key for loss in new_losses))
 
     async def carry_out(self, system: JetStream, cluster: str, servers: int) -> None:
-        """Hold and back up the recorded streams in memory, before their servers stop.
+        """Freeze and back up the recorded streams in memory, so that they can be restored after their server's restart.
 
-        Raises ``JoinFailed`` for a loss that the user has not confirmed.
+        ``cluster`` is the name of the cluster that will get them, or empty for a standalone server. ``servers`` is the
+        number of running servers. Raises ``JoinFailed`` for a loss that the user has not confirmed. If a backup fails,
+        the streams are unfrozen again.
         """
         state = await self.state(system)
         streams = self.record.streams
         self.require_confirmed(list(restart_losses(streams, state, cluster)))
-        carried = [stream for stream in volatile(streams) if not obstacle(stream, state, cluster)]
-        self.record.carried = tuple(stream.key for stream in carried)
-        self.record.is_held = bool(carried)
+        streams_to_save = [stream for stream in volatile(streams) if not obstacle(stream, state, cluster)]
+        # record them before they are frozen, so that a later call can unfreeze them after an interruption
+        self.record.carried = tuple(stream.key for stream in streams_to_save)
+        self.record.is_held = bool(streams_to_save)
         self.save()
+        if not streams_to_save:
+            return
 
-        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+        async def freeze_and_back_up(client: JetStream, batch: Sequence[StreamRecord]) -> None:
             await hold(client, batch)
             for stream in batch:
                 await carry_out(client, stream, self.file.backup(self.record, stream))
 
-        if carried:
-            self.tell(f"Backing up {len(carried)} streams in memory")
-            try:
-                await self.in_accounts(system, carried, work, servers)
-            except RequestFailed:
-                await self.bring_back(system, servers)
-                raise
+        self.tell(f"Backing up {len(streams_to_save)} streams in memory")
+        try:
+            await self.in_accounts(system, streams_to_save, freeze_and_back_up, servers)
+        except RequestFailed:
+            await self.bring_back(system, servers)
+            raise
 
     async def bring_back(self, system: JetStream, servers: int) -> None:
-        """Restore or unfreeze the streams that ``carry_out`` has held."""
-        keys = set(self.record.carried)
-        # a mirror needs its origin
-        carried = sorted(
-            (stream for stream in self.record.streams if stream.key in keys), key=lambda stream: stream.is_mirror
-        )
+        """Put the streams in memory that this join has frozen and backed up into service again, if there are any.
 
-        async def work(client: JetStream, batch: Sequence[StreamRecord]) -> None:
+        A stream is restored from its backup if its server has restarted, and otherwise only unfrozen. Any loss is added
+        to the record. ``servers`` is the number of running servers.
+        """
+        if not self.record.is_held:
+            return
+        saved_keys = set(self.record.carried)
+        saved_streams = [stream for stream in self.record.streams if stream.key in saved_keys]
+        # mirrors come last, because a mirror needs its origin
+        saved_streams.sort(key=lambda stream: stream.is_mirror)
+
+        async def restore_batch(client: JetStream, batch: Sequence[StreamRecord]) -> None:
             for stream in batch:
-                lost = await bring_back(client, stream, self.file.backup(self.record, stream))
-                if lost and lost not in self.record.lost:
-                    self.record.lost.append(lost)
+                loss = await bring_back(client, stream, self.file.backup(self.record, stream))
+                if loss and loss not in self.record.lost:
+                    self.record.lost.append(loss)
 
-        if self.record.is_held:
-            self.tell(f"Restoring {len(carried)} streams in memory")
-            await self.in_accounts(system, carried, work, servers)
-            self.record.is_held = False
-            self.save()
+        self.tell(f"Restoring {len(saved_streams)} streams in memory")
+        await self.in_accounts(system, saved_streams, restore_batch, servers)
+        self.record.is_held = False
+        self.save()
 
 
-async def _is_removed(system: JetStream, name: str) -> bool:
+async def _request_removal(system: JetStream, name: str) -> bool:
     """Request the removal of a peer, and return true if the meta leader responds that it is not a member.
 
     Only this response proves it: a leader does not list the peers that it has not seen since its start.

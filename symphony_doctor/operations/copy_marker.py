@@ -27,7 +27,12 @@ class Marker(Struct, frozen=True):
 
 
 async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> Marker:
-    """Return the marker for a new copy, without writing it. It keeps a former store that an earlier marker names."""
+    """Return the marker for a new copy of a store, without writing it.
+
+    ``replaced_store`` is the path of the node's former store if streams must come back from it. If the marker of an
+    earlier
+    copy names a former store that still exists, that path is used instead.
+    """
     path = f"{store_dir}/{UNFINISHED_COPY}"
     output = await shell.run(script("read_marker"), path, what=f"read {path}")
     earlier_store = output.removeprefix(b"marked:").decode("utf-8", "replace")
@@ -37,10 +42,10 @@ async def prepare(shell: NodeShell, store_dir: str, replaced_store: str) -> Mark
 
 
 async def write(shell: NodeShell, marker: Marker, kept: str = "") -> None:
-    """Write a marker, and create its store_dir if that is absent. An earlier marker stays as any ``kept``."""
+    """Write a marker, and create its store_dir if needed. An earlier marker moves to the path ``kept``, if given."""
     await files.write(shell, marker.path, marker.replaced_store.encode(), kept)
 
 
 async def remove(shell: NodeShell, marker: Marker, kept: str = "") -> None:
-    """Remove a marker, if it exists. It stays as any ``kept``."""
+    """Remove a marker, if it exists. If the backup path ``kept`` is given, the marker stays there."""
     await files.remove(shell, marker.path, kept)

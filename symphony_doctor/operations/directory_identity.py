@@ -23,14 +23,21 @@ class DirectoryIdentity(Struct, frozen=True):
 
 
 async def identify(shell: NodeShell, path: str) -> DirectoryIdentity:
-    """Return the identity of a full path of a node. Raises ``NodeFailed``."""
+    """Return what identifies the directory at a full path of a node, under any other name. Raises ``NodeFailed``.
+
+    The directory need not exist. It is identified by its nearest existing parent, and the rest of its path.
+    """
     output = await shell.run(script("identify_directory"), path, what=f"examine {path}")
     try:
-        device, inode, changed_at, source, rest, real_path, _ = output.decode(errors="replace").split("\0")
+        fields = output.decode(errors="replace").split("\0")
+        device, inode, changed_at, mount_source, rest_of_path, real_path, _ = fields
     except ValueError:
         raise shell.failure(f"cannot examine {path}") from None
-    keys = {f"{device} {inode} {rest}"}
-    time = re.match(r"(\d+) \S+ [\d:]+\.(\d{9})", changed_at)
-    if time and (on_server := inode_of(int(inode), int(time[1] + time[2]), source)):
-        keys.add(f"{on_server} {rest}")
+    keys = {f"{device} {inode} {rest_of_path}"}
+    # the device differs between the hosts that mount one file server, but the inode and its time of change do not
+    change_time = re.match(r"(?P<seconds>\d+) \S+ [\d:]+\.(?P<nanoseconds>\d{9})", changed_at)
+    if change_time:
+        changed_at_nanoseconds = int(change_time["seconds"] + change_time["nanoseconds"])
+        if id_on_file_server := inode_of(int(inode), changed_at_nanoseconds, mount_source):
+            keys.add(f"{id_on_file_server} {rest_of_path}")
     return DirectoryIdentity(real_path, frozenset(keys))

@@ -1,7 +1,9 @@
-"""The changes of a node's files: make a directory, write, move, put aside, put back, copy and remove.
+"""The changes of a node's files: make a directory, write, move, move aside, restore, copy and remove.
 
-New content has a temporary name until it is synced and compared. So after an interruption, a real name has either the
-old content or all of the new one. All paths are full paths, and every function raises ``NodeFailed``.
+New content has a temporary name until it is synced and compared. So after an interruption, a real name has either
+the
+old content or all of the new one. All paths are full paths, and every function raises ``NodeFailed``. The parameter
+``kept`` is the path of the backup that gets the old content.
 
 The same ``scripts`` run on this machine, behind SSH and in containers. library_links.sh has their rules for links.
 """
@@ -33,6 +35,10 @@ _MAX_PARTS_PER_COMMAND: Final = 200
 
 _ABSENT: Final = "absent"
 """The checksum of a file that does not exist."""
+
+# the results of ``_inspect_move``
+_LINK_OR_MOUNT_POINT: Final = "fixed"
+_OTHER_FILE_SYSTEM: Final = "elsewhere"
 
 
 class FileCopy(Struct, frozen=True):
@@ -67,24 +73,28 @@ async def write(shell: NodeShell, path: str, content: bytes, kept: str) -> None:
 
 
 async def replace(shell: NodeShell, path: str, expected: bytes | None, content: bytes | None, kept: str) -> None:
-    """Do as ``write``, if the file still has the ``expected`` content. ``None`` stands for no file.
+    """Replace or remove a file, provided that it still has the ``expected`` content. ``None`` stands for no file.
 
-    The error for another content has the ``REFUSED_STATUS``.
+    The old file stays at the backup path ``kept``, unless that is empty or already exists. If the file has another
+    content, the ``NodeFailed`` has the ``REFUSED_STATUS``.
     """
     if content is not None:
-        await _write(shell, path, content, kept, _ABSENT if expected is None else _checksum(expected))
+        expected_checksum = _ABSENT if expected is None else _checksum(expected)
+        await _write(shell, path, content, kept, expected_checksum)
         return
     if await shell.read(path) != expected:
         raise shell.failure(f"cannot remove {path}: it changed since it was read", status=REFUSED_STATUS)
     await remove(shell, path, kept)
 
 
-async def _write(shell: NodeShell, path: str, content: bytes, kept: str, expected_checksum: str) -> None:
-    is_mounted = shell.place.container is not None and shell.place.host is None
-    working_directory = shell.data_path(".") if is_mounted else str(shell.place.working_directory or "")
+async def _write(shell: NodeShell, path: str, content: bytes, backup_path: str, expected_checksum: str) -> None:
+    """Run the script that replaces a file. It checks the old content first, unless ``expected_checksum`` is empty."""
+    # the owner of the server's working directory can decide who owns a new file
+    is_mounted_in_container = shell.place.container is not None and shell.place.host is None
+    working_directory = shell.data_path(".") if is_mounted_in_container else str(shell.place.working_directory or "")
     # a container has no sudo, and its shell has the user of the server
     owner_rule = "any" if shell.is_in_container else "keep"
-    arguments = (path, kept, _checksum(content), expected_checksum, working_directory, owner_rule)
+    arguments = (path, backup_path, _checksum(content), expected_checksum, working_directory, owner_rule)
     # a killed script could not remove its temporary files
     await uninterrupted(shell.run(script("write_file"), *arguments, what=f"write {path}", data=content))
 
@@ -102,24 +112,32 @@ def _checksum(content: bytes) -> str:
 
 
 async def install(shell: NodeShell, file: FileCopy, kept: str) -> None:
-    """Replace a file atomically with a copy that has the owner and the mode of its source. See ``write``."""
+    """Replace a file atomically with a copy from another node. The old file stays at the backup path ``kept``.
+
+    The copy has the mode, the group and the owner of its source. But it goes to ``file.user``, who runs the receiving
+    server, unless root owns the source and that user can read it. Without a source, the file only goes to that user.
+    """
     what = f"write {file.path}"
     if file.source is None:
         await _run_script(shell, "give_file", file.path, kept, str(file.user), what=what)
         return
-    read_with_status = 'stat -L -c %a:%U:%u:%G:%g -- "$1" && cat -- "$1"'
-    output = await file.source.run(read_with_status, file.source_path, what=f"read {file.source_path}")
-    status, _, content = output.partition(b"\n")
-    mode, owner, owner_id, *group = status.decode().split(":")
+    print_status_and_content = 'stat -L -c %a:%U:%u:%G:%g -- "$1" && cat -- "$1"'
+    output = await file.source.run(print_status_and_content, file.source_path, what=f"read {file.source_path}")
+    status_line, _, content = output.partition(b"\n")
+    mode, owner, owner_id, *group_name_and_id = status_line.decode().split(":")
     # the servers may run as different users, and the source may be closed to its own server
-    if file.user and (owner_id != "0" or cannot_read(file.user, 0, int(mode, 8))):
+    is_owned_by_root = owner_id == "0"
+    if file.user and (not is_owned_by_root or cannot_read(file.user, 0, int(mode, 8))):
         owner = str(file.user)
-    arguments = (file.path, kept, _checksum(content), mode, owner, owner_id, *group)
+    arguments = (file.path, kept, _checksum(content), mode, owner, owner_id, *group_name_and_id)
     await _run_script(shell, "install_file", *arguments, what=what, data=content)
 
 
 async def write_directory(shell: NodeShell, path: str, contents: Mapping[str, bytes], kept: str) -> None:
-    """Replace a directory with one that has the ``contents``, by relative path. The old one moves to ``kept``."""
+    """Replace a directory with one that has the ``contents``, by relative path. The old one moves to the path ``kept``.
+
+    The new directory is unpacked under a temporary name, and is read back and compared before it gets its real name.
+    """
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
         for name, content in contents.items():
@@ -127,12 +145,12 @@ async def write_directory(shell: NodeShell, path: str, contents: Mapping[str, by
             member.size = len(content)
             member.mode = 0o600
             archive.addfile(member, io.BytesIO(content))
-    partial = path + PARTIAL_SUFFIX
+    temporary_path = path + PARTIAL_SUFFIX
     what = f"write {path}"
-    await _run_script(shell, "unpack_directory", partial, str(len(contents)), what=what, data=packed.getvalue())
-    if await shell.read_tree(partial) != contents:
+    await _run_script(shell, "unpack_directory", temporary_path, str(len(contents)), what=what, data=packed.getvalue())
+    if await shell.read_tree(temporary_path) != contents:
         raise shell.failure(f"cannot {what}: the written content differs")
-    await _run_script(shell, "replace_directory", partial, path, kept, what=what)
+    await _run_script(shell, "replace_directory", temporary_path, path, kept, what=what)
 
 
 async def remove(shell: NodeShell, path: str, kept: str = "") -> None:
@@ -155,9 +173,10 @@ async def move_commands(shell: NodeShell, path: str, target: str, *, is_aside: b
     ``is_aside`` means that ``target`` is a backup, which a printed step expects on the same file system.
     """
     situation = await _inspect_move(shell, path, target)
-    if situation == "fixed":
+    if situation == _LINK_OR_MOUNT_POINT:
         return fixed_directories.move(path, target)
-    return file_commands.move(path, target, is_on_one_disk=is_aside and situation != "elsewhere")
+    is_on_one_disk = is_aside and situation != _OTHER_FILE_SYSTEM
+    return file_commands.move(path, target, is_on_one_disk=is_on_one_disk)
 
 
 async def move_existing(shell: NodeShell, directory: str, target: str, parts: Sequence[str]) -> None:
@@ -185,10 +204,13 @@ async def put_back(shell: NodeShell, path: str, kept: str, *, is_new: bool) -> N
     With ``is_new``, ``path`` did not exist before the change. A repeated call changes nothing.
     """
     what = f"restore {path}"
-    output = await _run_script(shell, "put_back", path, kept, "new" if is_new else "", what=what)
-    if not output:
+    origin = "new" if is_new else ""
+    # the script prints a suffix only if ``path`` is a symbolic link or a mount point, which it leaves in place
+    undone_suffix = await _run_script(shell, "put_back", path, kept, origin, what=what)
+    if not undone_suffix:
         return
-    await _run_commands(shell, fixed_directories.move(path, kept + output.decode()), what)
+    # so move only the content: the current one out, and the backup in
+    await _run_commands(shell, fixed_directories.move(path, kept + undone_suffix.decode()), what)
     if await shell.exists(kept):
         await _run_commands(shell, fixed_directories.move(kept, path), what)
 
@@ -196,9 +218,14 @@ async def put_back(shell: NodeShell, path: str, kept: str, *, is_new: bool) -> N
 async def copy(
     source: NodeShell, path: str, receiver: NodeShell, target: str, *, members: Sequence[str] = (), kept: str = ""
 ) -> None:
-    """Copy a directory, or its ``members``, to ``target`` on the node ``receiver``. See ``file_commands.copy``."""
+    """Copy the directory ``path``, or only its ``members``, from the node ``source`` to ``target`` on ``receiver``.
+
+    The copy is compared under a temporary name before it takes its place. Anything that it replaces moves to the backup
+    path ``kept``. A target that is a symbolic link or a mount point stays, and only gets the content.
+    """
     is_on_one_host = source.host == receiver.host
-    if not members and await _inspect_move(receiver, target, target) == "fixed":
+    must_target_stay = not members and await _inspect_move(receiver, target, target) == _LINK_OR_MOUNT_POINT
+    if must_target_stay:
         commands = fixed_directories.copy(path, target, kept=kept, is_on_one_host=is_on_one_host)
     else:
         commands = file_commands.copy(path, target, members, kept=kept, is_on_one_host=is_on_one_host)
@@ -211,23 +238,31 @@ async def copy_for_new_node(
     source: NodeShell, path: str, receiver: NodeShell, target: str, *, without: Iterable[str]
 ) -> None:
     """Copy a directory ``without`` some relative paths. It gets the owner of the target's parent."""
-    work = target + PARTIAL_SUFFIX
-    commands = file_commands.copy(path, f"{work}/copy", kept="", is_on_one_host=source.host == receiver.host)
+    work_directory = target + PARTIAL_SUFFIX
+    commands = file_commands.copy(path, f"{work_directory}/copy", kept="", is_on_one_host=source.host == receiver.host)
     what = f"copy {path}"
-    await _run_script(receiver, "begin_adopted_copy", work, what=what)
+    await _run_script(receiver, "begin_adopted_copy", work_directory, what=what)
     await _stage(source, receiver, commands, what)
-    omitted = "".join(f"{relative}\0" for relative in without).encode()
-    arguments = (work, posixpath.basename(commands.partial), target)
-    await _run_script(receiver, "finish_adopted_copy", *arguments, what=what, data=omitted)
+    omitted_paths = "".join(f"{relative}\0" for relative in without).encode()
+    arguments = (work_directory, posixpath.basename(commands.partial), target)
+    await _run_script(receiver, "finish_adopted_copy", *arguments, what=what, data=omitted_paths)
 
 
 async def _inspect_move(shell: NodeShell, path: str, target: str) -> str:
-    """Return "fixed" if one path must stay in place, else "elsewhere" if they are on two file systems, else nothing."""
-    return (await _run_script(shell, "inspect_move", path, target, what=f"check {path}")).decode()
+    """Return why a path cannot simply be renamed to ``target``; empty if it can.
+
+    With ``_LINK_OR_MOUNT_POINT``, one of the two must stay in place. Otherwise the reason is ``_OTHER_FILE_SYSTEM``.
+    """
+    output = await _run_script(shell, "inspect_move", path, target, what=f"check {path}")
+    return output.decode()
 
 
 async def _stage(source: NodeShell, receiver: NodeShell, commands: CopyCommands, what: str) -> None:
-    """Make a compared copy under its temporary name. A failed one is removed, because it may have filled the disk."""
+    """Copy a directory to its temporary name on ``receiver``, and compare it with the source.
+
+    Try several times, because the source can change meanwhile. After the last failure, remove the partial copy, which
+    may have filled the disk.
+    """
     for attempts_left in reversed(range(_COPY_ATTEMPTS)):
         try:
             await _run_calls(source, receiver, commands.stage, what)
@@ -242,6 +277,7 @@ async def _stage(source: NodeShell, receiver: NodeShell, commands: CopyCommands,
 
 
 async def _run_calls(source: NodeShell, receiver: NodeShell, calls: Iterable[Call], what: str) -> None:
+    """Run commands on the node ``receiver``. A call's ``feed`` runs on ``source``, and is piped into its command."""
     for call in calls:
         if call.feed is not None:
             await source.send(call.feed.executed, receiver, call.command.executed)

@@ -39,18 +39,23 @@ async def restore_owners(node: NodeControl, directory: str, owners: bytes) -> No
 
 
 def _pod_shell(node: NodeControl) -> NodeShell | None:
-    """Return the shell of a node in Kubernetes, if a second pod can mount its volumes."""
-    return node if isinstance(node, NodeShell) and node.pod is not None and node.pod.files_manifest else None
+    """Return the shell of a node in Kubernetes if a second pod can mount its volumes, else ``None``."""
+    if isinstance(node, NodeShell) and node.pod is not None and node.pod.files_manifest:
+        return node
+    return None
 
 
-async def _run_as_root(node: NodeControl, name: str, *arguments: str, what: str, data: bytes = b"") -> bytes:
-    """Run the script ``NAME.sh`` on the files of a node. A pod runs as its own user, so that needs a second pod."""
+async def _run_as_root(node: NodeControl, script_name: str, *arguments: str, what: str, data: bytes = b"") -> bytes:
+    """Run a script of the doctor as root on the files of a node, and return its output.
+
+    A pod runs as its own user, so there the script runs in a second pod.
+    """
     shell = _pod_shell(node)
     if shell is None or shell.pod is None:
-        return await node.run(script(name), *arguments, what=what, data=data, seconds=_TIMEOUT_SECONDS)
+        return await node.run(script(script_name), *arguments, what=what, data=data, seconds=_TIMEOUT_SECONDS)
     pod = shell.pod
     second_pod = (pod.namespace, pod.root_name, pod.image, json.dumps(root_manifest(pod)))
-    program = ("sh", "-c", script(name), "sh", *arguments)
+    program = ("sh", "-c", script(script_name), "sh", *arguments)
     return await shell.manager.run(
         script("as_root_in_pod"), *second_pod, *program, what=what, data=data, seconds=_TIMEOUT_SECONDS
     )

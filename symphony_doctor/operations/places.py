@@ -31,7 +31,10 @@ class Place(Struct, frozen=True):
 
 
 async def locate(shell: NodeShell, path: str) -> Place:
-    """Return the place of a full path. Raises ``NodeFailed``."""
+    """Find where a full path on a node really is, whether it can be replaced, and how much space is free there.
+
+    Raises ``NodeFailed``.
+    """
     output = await shell.run(script("locate"), path, what=f"examine {path}")
     try:
         fields = output.decode(errors="replace").split("\0")

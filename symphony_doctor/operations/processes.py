@@ -49,7 +49,7 @@ _JOURNAL: Final = (
 """Prints the last lines of one run of a unit. If the id of that run is gone, they are those of the unit."""
 
 
-class Footprint(Struct, frozen=True):
+class ServerResources(Struct, frozen=True):
     """The store, the ports and the log file that a node's server has while it runs. Unknown ones are empty."""
 
     store: str = ""
@@ -61,21 +61,21 @@ class Footprint(Struct, frozen=True):
     """the PID of a server that was started by hand in place of its systemd unit"""
 
     @classmethod
-    def of(cls, shell: NodeShell, config: NatsConfig | None, store: str) -> Footprint:
-        """Return the footprint of a server with a nats.config."""
+    def of(cls, shell: NodeShell, config: NatsConfig | None, store: str) -> ServerResources:
+        """Return the resources of the server that has this nats.config and this store. ``config`` can be unknown."""
         if config is None:
             return cls(store)
         listens = (config.client, config.cluster.listen if config.cluster else None)
         ports = frozenset((listen.host or "", listen.port) for listen in listens if listen is not None)
         return cls(store, ports, shell.data_path(config.log_file.value) if config.log_file else "")
 
-    def without(self, neighbours: Iterable[Footprint]) -> Footprint:
+    def without(self, neighbours: Iterable[ServerResources]) -> ServerResources:
         """Omit the store and the ports that other nodes of the same host are configured with too."""
-        own = self
+        exclusive = self
         for neighbour in neighbours:
-            store = "" if own.store == neighbour.store else own.store
-            own = replace(own, store=store, ports=own.ports - neighbour.ports)
-        return own
+            store = "" if exclusive.store == neighbour.store else exclusive.store
+            exclusive = replace(exclusive, store=store, ports=exclusive.ports - neighbour.ports)
+        return exclusive
 
 
 def is_container(shell: NodeShell) -> bool:
@@ -83,19 +83,25 @@ def is_container(shell: NodeShell) -> bool:
     return shell.place.container is not None or shell.manager is not shell
 
 
-async def sign_of_life(shell: NodeShell, footprint: Footprint) -> str:
-    """Return a clause on a process that has the store or a port; empty if none has. Raises ``NodeFailed``."""
+async def sign_of_life(shell: NodeShell, resources: ServerResources) -> str:
+    """Look for a process that writes to a server's store or listens on its ports, which shows that the server runs.
+
+    Return a clause that describes it; empty if there is none. A container is not examined, because its runtime ends all
+    its processes at a stop. Raises ``NodeFailed``.
+    """
     if is_container(shell):
         return ""
-    if footprint.store and (writers := await _writers(shell, footprint.store)):
-        return f"process {writers[0]} still has its store open"
-    if not footprint.ports:
+    if resources.store:
+        writer_pids = await _writers(shell, resources.store)
+        if writer_pids:
+            return f"process {writer_pids[0]} still has its store open"
+    if not resources.ports:
         return ""
     listeners = await shell.run(_LISTENERS, what="list its ports")
     for listener in listeners.decode().split():
-        address, _, hex_port = listener.partition(":")
-        for host, port in footprint.ports:
-            if port == int(hex_port, 16) and _is_address_of(host, address):
+        hex_address, _, hex_port = listener.partition(":")
+        for host, port in resources.ports:
+            if port == int(hex_port, 16) and _is_address_of(host, hex_address):
                 return f"a process still listens on its port {port}"
     return ""
 
@@ -109,12 +115,14 @@ async def resume(shell: NodeShell) -> bool:
 
 
 async def _writers(shell: NodeShell, path: str) -> list[str]:
+    """Return the PIDs of the processes that have a path, or a file below it, open for writing."""
     output = await shell.run(_WRITERS, path, what="list its processes")
     return output.decode().split()
 
 
 def _is_address_of(host: str, hex_address: str) -> bool:
     """Tell whether an address of /proc/net/tcp is the configured ``host``. A proxy can have the port on another one."""
+    # the kernel prints an address as 32-bit words in the byte order of the host
     words = [int(hex_address[start : start + 8], 16) for start in range(0, len(hex_address), 8)]
     address = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))
     try:
@@ -150,9 +158,9 @@ class Launch(Struct, frozen=True):
     log_size: int | None
 
     @classmethod
-    async def before_start(cls, shell: NodeShell, footprint: Footprint) -> Launch:
+    async def before_start(cls, shell: NodeShell, resources: ServerResources) -> Launch:
         """Note where the lines of the next process will begin."""
-        log_file = "" if is_container(shell) else footprint.log_file
+        log_file = "" if is_container(shell) else resources.log_file
         return cls(shell, log_file, await _own_file_size(shell, log_file))
 
     async def has_exited(self) -> bool:
@@ -160,14 +168,15 @@ class Launch(Struct, frozen=True):
         if unit := await unit_state(self.shell):
             return has_no_process(unit)
         size = await _own_file_size(self.shell, self.log_file)
-        if size is None or self.log_size is None or size <= self.log_size:
+        has_written_log = size is not None and self.log_size is not None and size > self.log_size
+        if not has_written_log:
             return False
         with suppress(NodeFailed):
             return not await _writers(self.shell, self.log_file)
         return False
 
     async def last_lines(self) -> str:
-        """Return the last lines of the process in its log file and in the journal. They can contain secrets."""
+        """Return the last lines of the process in its log file and in journald. They can contain secrets."""
         output = b""
         with suppress(NodeFailed):
             if self.log_size is not None:
@@ -180,6 +189,7 @@ class Launch(Struct, frozen=True):
 
 
 async def _own_file_size(shell: NodeShell, path: str) -> int | None:
+    """Return the size of a file, or 0 if it is absent. Return ``None`` after an error, or if another user owns it."""
     if not path:
         return None
     try:

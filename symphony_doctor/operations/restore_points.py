@@ -26,13 +26,13 @@ from symphony_doctor.safety.removal import MIN_FAULT_TOLERANT
 from symphony_doctor.scripts import script
 from symphony_doctor.sources.node.store import block_names
 
-_SECONDS: Final = 24 * 3600.0
+_TIMEOUT_SECONDS: Final = 24 * 3600.0
 _DISK_BLOCK_BYTES: Final = 4096
 _MAX_EXPIRY_NANOSECONDS: Final = 1000 * NANOSECONDS
 """A consumer with a shorter inactive threshold ends with its client, so its position does not matter."""
 
-_ENTRY: Final = re.compile(r"(?P<mode>\S+) (?P<links>\d+) (?P<size>\d+) (?P<changed_at>-?\d+) \./(?P<path>.*)")
-_SETTING: Final = re.compile(r'\./(?P<path>.*)/meta\.inf:"(?P<key>\w+)":"?(?P<value>\w*)"?')
+_ENTRY_LINE: Final = re.compile(r"(?P<mode>\S+) (?P<links>\d+) (?P<size>\d+) (?P<changed_at>-?\d+) \./(?P<path>.*)")
+_SETTING_LINE: Final = re.compile(r'\./(?P<path>.*)/meta\.inf:"(?P<key>\w+)":"?(?P<value>\w*)"?')
 
 
 class FileStamp(NamedTuple):
@@ -47,7 +47,8 @@ class StreamFiles(Struct):
 
     files: dict[str, FileStamp] = field(default_factory=dict)
     directories: list[str] = field(default_factory=list)
-    witnesses: set[str] = field(default_factory=set)
+    marker_files: set[str] = field(default_factory=set)
+    """the empty files that the doctor has put there with a restore point; a deleted directory loses them"""
     settings: dict[str, dict[str, str]] = field(default_factory=dict)
     """some keys of each meta.inf by its directory, which is empty for the stream's; none in an encrypted store"""
     has_hard_links: bool = False
@@ -72,24 +73,28 @@ class StreamFiles(Struct):
         return max(stamp.changed_at for stamp in self.files.values())
 
     @property
-    def lasting_consumers(self) -> set[str]:
+    def persistent_consumers(self) -> set[str]:
         """Return the names of the consumers whose position may matter."""
         names = set()
         for path in self.directories:
+            is_consumer = posixpath.dirname(path) == "obs"
             threshold = int(self.settings.get(path, {}).get("inactive_threshold", 0))
-            if posixpath.dirname(path) == "obs" and not 0 < threshold < _MAX_EXPIRY_NANOSECONDS:
+            ends_with_its_client = 0 < threshold < _MAX_EXPIRY_NANOSECONDS
+            if is_consumer and not ends_with_its_client:
                 names.add(posixpath.basename(path))
         return names
 
     @property
     def replicated_consumers(self) -> set[str]:
         """Return the names of the consumers known to have as many replicas as the stream, or at least three."""
-        is_queue = self.settings.get("", {}).get("retention", "limits") != "limits"
+        stream_settings = self.settings.get("", {})
+        is_queue = stream_settings.get("retention", "limits") != "limits"
         names = set()
         for path, settings in self.settings.items():
+            is_consumer = posixpath.dirname(path) == "obs"
             replicas = int(settings.get("num_replicas", 1))
-            inherits = inherits_replicas(replicas, has_durable_name="durable_name" in settings, is_queue=is_queue)
-            if posixpath.dirname(path) == "obs" and (inherits or replicas >= MIN_FAULT_TOLERANT):
+            is_like_stream = inherits_replicas(replicas, has_durable_name="durable_name" in settings, is_queue=is_queue)
+            if is_consumer and (is_like_stream or replicas >= MIN_FAULT_TOLERANT):
                 names.add(posixpath.basename(path))
         return names
 
@@ -101,34 +106,41 @@ class StreamFiles(Struct):
 
 
 async def list_streams(shell: NodeShell, folder: str, *, is_in_use: bool = False) -> dict[StreamKey, StreamFiles]:
-    """Return the streams with files in a store or a restore point. Raises ``NodeFailed``."""
+    """List the content of each stream's directory in a store or a restore point. Raises ``NodeFailed``.
+
+    Streams without any file are omitted. With ``is_in_use``, a running server may remove files during the listing.
+    """
     mode = "in-use" if is_in_use else ""
-    output = await shell.run(script("list_streams"), folder, mode, what=f"list {folder}", seconds=_SECONDS)
+    output = await shell.run(script("list_streams"), folder, mode, what=f"list {folder}", seconds=_TIMEOUT_SECONDS)
     streams: dict[StreamKey, StreamFiles] = defaultdict(StreamFiles)
     for line in os.fsdecode(output).split("\n"):
-        parts = _ENTRY.fullmatch(line) or _SETTING.fullmatch(line)
-        if parts is None:
+        fields = _ENTRY_LINE.fullmatch(line) or _SETTING_LINE.fullmatch(line)
+        if fields is None:
             continue
-        match parts["path"].split("/", 3):
+        match fields["path"].split("/", 3):
             # a name with a leading dot is that of a stream which is being deleted
-            case [account, "streams", name, *inner] if not name.startswith("."):
-                _add_line(streams[StreamKey(account, name)], "".join(inner), parts)
+            case [account, "streams", name, *rest] if not name.startswith("."):
+                path_in_stream = rest[0] if rest else ""
+                _add_line(streams[StreamKey(account, name)], path_in_stream, fields)
     return {key: stream for key, stream in streams.items() if stream.files}
 
 
-def _add_line(stream: StreamFiles, path: str, parts: re.Match[str]) -> None:
-    """Add a line of the listing that concerns a ``path`` in the stream's directory."""
-    if parts.re is _SETTING:
-        # the same key can follow in the metadata, which clients choose
-        stream.settings.setdefault(path, {}).setdefault(parts["key"], parts["value"])
-    elif parts["mode"].startswith("d"):
+def _add_line(stream: StreamFiles, path: str, fields: re.Match[str]) -> None:
+    """Add one line of the listing to a stream: a setting from a meta.inf, a directory, a marker file or another file.
+
+    ``path`` is relative to the stream's directory, and empty for that directory itself. ``mode`` is as in `ls -l`.
+    """
+    if fields.re is _SETTING_LINE:
+        # the first value counts, because the same key can follow in the metadata, which clients choose
+        stream.settings.setdefault(path, {}).setdefault(fields["key"], fields["value"])
+    elif fields["mode"].startswith("d"):
         if path:
             stream.directories.append(path)
     elif posixpath.basename(path).startswith(witness_of(POINT_PREFIX)):
-        stream.witnesses.add(path)
-    elif path and parts["mode"].startswith("-"):
-        stream.files[path] = FileStamp(int(parts["size"]), int(parts["changed_at"]))
-        stream.has_hard_links |= int(parts["links"]) > 1
+        stream.marker_files.add(path)
+    elif path and fields["mode"].startswith("-"):
+        stream.files[path] = FileStamp(int(fields["size"]), int(fields["changed_at"]))
+        stream.has_hard_links |= int(fields["links"]) > 1
 
 
 async def uncompared_points(shell: NodeShell, store: str) -> list[str]:
@@ -139,35 +151,41 @@ async def uncompared_points(shell: NodeShell, store: str) -> list[str]:
 
 
 async def keep(shell: NodeShell, store: str, point: str, streams: Mapping[StreamKey, StreamFiles]) -> None:
-    """Copy streams of a stopped node to a restore point, which gets its name after a comparison.
+    """Copy streams from the ``store`` of a stopped node to a new restore point at ``point``. Raises ``NodeFailed``.
 
-    Raises ``NodeFailed``.
+    The point gets its name only after the copy was compared. The live directories of the streams and of their
+    persistent
+    consumers get an empty marker file, whose absence later shows that the server has deleted them.
     """
-    witness = witness_of(point)
+    marker_name = witness_of(point)
+    # the script reads one instruction on each line; "witness" makes it create a marker file
     lines = []
     for account in dict.fromkeys(key.account for key in streams):
         lines += [f"directory ./{account}", f"directory ./{account}/streams"]
     for key, stream in streams.items():
         folder = f"./{key.account}/streams/{key.name}"
-        lines += [f"directory {folder}", f"witness {folder}/{witness}"]
+        lines += [f"directory {folder}", f"witness {folder}/{marker_name}"]
         lines += [f"directory {folder}/{path}" for path in stream.directories]
         lines += [f"file {folder}/{path}" for path in stream.files]
-        lines += [f"witness {folder}/obs/{name}/{witness}" for name in stream.lasting_consumers]
+        lines += [f"witness {folder}/obs/{name}/{marker_name}" for name in stream.persistent_consumers]
     # the last line shows that the input did not end early
     data = _as_input([*lines, "end"])
     what = f"keep its streams in {point}"
-    await shell.run(script("keep_streams"), store, point, what=what, data=data, seconds=_SECONDS)
+    await shell.run(script("keep_streams"), store, point, what=what, data=data, seconds=_TIMEOUT_SECONDS)
 
 
 async def read_cut(shell: NodeShell, kept: str, present: str, size: int, count: int) -> bytes:
-    """Return up to ``count`` bytes that were cut from a file at ``size``; none if it has changed in another way."""
+    """Return the first ``count`` bytes that a truncation to ``size`` has removed from the file ``present``.
+
+    They are read from its backup ``kept``. The result is empty if the file has changed in another way.
+    """
     return await shell.run(script("read_cut"), kept, present, str(size), str(count), what=f"read {kept}")
 
 
 async def discard(shell: NodeShell, point: str, streams: Iterable[KeptStream]) -> None:
     """Remove streams from a restore point, and the point with its last one. Raises ``NodeFailed``."""
     data = _as_input(stream.directory for stream in streams)
-    await shell.run(script("discard_streams"), point, what=f"clear {point}", data=data, seconds=_SECONDS)
+    await shell.run(script("discard_streams"), point, what=f"clear {point}", data=data, seconds=_TIMEOUT_SECONDS)
 
 
 async def conclude(shell: NodeShell, store: str, point: str, streams: Collection[KeptStream]) -> None:
@@ -177,7 +195,7 @@ async def conclude(shell: NodeShell, store: str, point: str, streams: Collection
         await discard(shell, point, (stream for stream in streams if not stream.is_lost))
         new_path = point + COMPARED_SUFFIX
     arguments = (store, point, witness_of(point), new_path)
-    await shell.run(script("conclude_point"), *arguments, what=f"tidy {point}", seconds=_SECONDS)
+    await shell.run(script("conclude_point"), *arguments, what=f"tidy {point}", seconds=_TIMEOUT_SECONDS)
 
 
 def _as_input(lines: Iterable[str]) -> bytes:

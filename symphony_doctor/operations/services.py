@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from symphony_doctor.formats.printable import printable
-from symphony_doctor.operations.processes import Footprint, is_container, sign_of_life, unit_state
+from symphony_doctor.operations.processes import ServerResources, is_container, sign_of_life, unit_state
 from symphony_doctor.operations.shell import CONTROL_SECONDS, NodeFailed, NodeShell
 from symphony_doctor.polling import poll
 from symphony_doctor.scripts import script
@@ -25,23 +25,23 @@ async def control(shell: NodeShell, action: str) -> None:
         await shell.manager.run(command, what=f"{action} the service", seconds=CONTROL_SECONDS)
 
 
-async def stop(shell: NodeShell, footprint: Footprint) -> str:
+async def stop(shell: NodeShell, resources: ServerResources) -> str:
     """Stop a node. Return why its server has not ended; empty if it has. Raises ``NodeFailed``."""
     await control(shell, "stop")
-    if footprint.outside_process is not None:
-        pid = str(footprint.outside_process)
+    if resources.outside_process is not None:
+        pid = str(resources.outside_process)
         await shell.run(script("end_server"), pid, what="end its server", seconds=CONTROL_SECONDS)
-    return await wait_for_end(shell, footprint)
+    return await wait_for_end(shell, resources)
 
 
-async def wait_for_end(shell: NodeShell, footprint: Footprint) -> str:
+async def wait_for_end(shell: NodeShell, resources: ServerResources) -> str:
     """Give a server the time to shut down. Return why it has not ended; empty if it has. Raises ``NodeFailed``."""
-    sign = ""
+    why_not_ended = ""
     async for _ in poll(ENDING_SECONDS, every=0.5):
-        sign = await sign_of_life(shell, footprint)
-        if not sign:
+        why_not_ended = await sign_of_life(shell, resources)
+        if not why_not_ended:
             break
-    return sign
+    return why_not_ended
 
 
 async def restarts_in_one_step(shell: NodeShell) -> bool:
@@ -56,7 +56,11 @@ async def restarts_in_one_step(shell: NodeShell) -> bool:
 
 
 async def disable(shell: NodeShell) -> str:
-    """Keep a service from starting again, and return the result; empty without systemd. Raises ``NodeFailed``."""
+    """Disable and mask a node's systemd unit, so that it does not start again.
+
+    Return a clause on the result; empty if systemd does not control the node. Raises ``NodeFailed`` if it stays
+    enabled.
+    """
     if shell.service_program != "systemctl":
         return ""
     await control(shell, "disable")

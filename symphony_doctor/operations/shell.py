@@ -50,12 +50,12 @@ COPY_SECONDS: Final = 24 * 3600.0
 _IN_DIRECTORY: Final = 'cd -- "$1" && shift && exec "$@"'
 """Runs a program in a directory."""
 
-_OUTPUT_MARK: Final = "symphony-doctor-output"
+_SEPARATOR: Final = "symphony-doctor-output"
 """The line that precedes the output of a script behind SSH. Earlier output comes from files such as .bashrc."""
 
-_MARK_LINE: Final = f"\n{_OUTPUT_MARK}\n".encode()
-_PRINT_MARK: Final = f"echo; echo {_OUTPUT_MARK}; {{ echo; echo {_OUTPUT_MARK}; }} >&2; "
-_SKIP_TO_MARK: Final = f'l=; until [ "$l" = {_OUTPUT_MARK} ]; do IFS= read -r l || exit; done; '
+_SEPARATOR_LINE: Final = f"\n{_SEPARATOR}\n".encode()
+_PRINT_SEPARATOR: Final = f"echo; echo {_SEPARATOR}; {{ echo; echo {_SEPARATOR}; }} >&2; "
+_SKIP_TO_SEPARATOR: Final = f'l=; until [ "$l" = {_SEPARATOR} ]; do IFS= read -r l || exit; done; '
 
 _SERVICE_MANAGERS: Final = frozenset({"systemctl", "docker"})
 """Programs that restart a service with one command, which completes even if the doctor exits."""
@@ -196,7 +196,7 @@ class NodeShell(Struct, frozen=True):
             return paste_lines(restart_pod(pod), in_order=True)
         # start the helper pod first: if Kubernetes refuses it, the node keeps running
         steps = paste_lines((remove_files_pod(pod), *run_files_pod(pod), *stop_container(pod)), in_order=True)
-        remove_helper_pod = steps[0]
+        remove_helper_pod, *_ = steps
         all_steps = " && ".join(steps)
         # if a step fails, remove the helper pod and still exit with an error
         return (f"{all_steps} || {{ {remove_helper_pod}; false; }}",)
@@ -251,20 +251,25 @@ class NodeShell(Struct, frozen=True):
         """Return the files below a directory whose names match a pattern, by their relative paths."""
         script = 'cd -- "$1" && find . -name lost+found -prune -o -name "$2" -type f -exec tar -cf - {} +'
         with contextlib.suppress(NodeFailed):
-            # tar fails if a running server writes a file at that moment
+            # try twice, because tar fails if a running server writes a file at that moment
             return await self.read_archives(script, directory, pattern, what=f"read {directory}")
         return await self.read_archives(script, directory, pattern, what=f"read {directory}")
 
     async def read_archives(self, script: str, *arguments: str, what: str) -> dict[str, bytes]:
-        """Run a script that prints any number of tar archives, and return their files by path."""
+        """Run a script that prints any number of tar archives, and return the content of their files by path.
+
+        Raises ``NodeFailed``. ``what`` completes its message "cannot ...".
+        """
         packed = await self.run(script, *arguments, what=what, seconds=_ARCHIVE_SECONDS)
         contents: dict[str, bytes] = {}
         if not packed:
             return contents
         try:
+            # ``ignore_zeros`` reads on after the end of one archive
             with tarfile.open(fileobj=io.BytesIO(packed), mode="r:", ignore_zeros=True) as archive:
                 for member in archive:
-                    if (file := archive.extractfile(member)) is not None:
+                    file = archive.extractfile(member)
+                    if file is not None:
                         contents[member.name.removeprefix("./")] = file.read()
         except tarfile.TarError:
             raise self.failure(f"cannot {what}: the output of tar is incomplete") from None
@@ -294,8 +299,10 @@ class NodeShell(Struct, frozen=True):
         """
         sender_environment = await self._log_in()
         receiver_environment = await other._log_in()
+        # each command comes with the bytes that it must read first: behind SSH, its script
         sender_command, sender_input = self.command(_IN_DIRECTORY, (self.working_directory, *arguments))
-        receiver_script = _SKIP_TO_MARK + _IN_DIRECTORY if self._is_behind_ssh else _IN_DIRECTORY
+        # behind SSH, the sender's login can print text before the data; the receiver skips it up to the separator line
+        receiver_script = _SKIP_TO_SEPARATOR + _IN_DIRECTORY if self._is_behind_ssh else _IN_DIRECTORY
         receiver_command, receiver_input = other.command(receiver_script, (other.working_directory, *reading))
         try:
             async with contextlib.AsyncExitStack() as stack, asyncio.timeout(seconds):
@@ -307,7 +314,8 @@ class NodeShell(Struct, frozen=True):
                             receiver_command, receiver_environment, stdin=reader, stdout=DEVNULL, stderr=PIPE
                         )
                         receiver = await stack.enter_async_context(receiving)
-                    # this precedes the data, and may exceed the pipe's buffer; a receiver that has ended reports why
+                    # The receiver's input precedes the data. Write it in a thread, because it may exceed the pipe's
+                    # buffer. If the receiver has ended, its error output tells why.
                     with contextlib.suppress(BrokenPipeError):
                         await asyncio.to_thread(write_end.write, receiver_input)
                     sending = child_process(sender_command, sender_environment, stdin=PIPE, stdout=writer, stderr=PIPE)
@@ -318,7 +326,7 @@ class NodeShell(Struct, frozen=True):
         except TimeoutError:
             raise self.failure(f"the copy to {other.name} did not end within {seconds:g} s") from None
         if sender.returncode or receiver.returncode:
-            errors = _after_mark(sender_errors) + _after_mark(receiver_errors)
+            errors = _after_separator(sender_errors) + _after_separator(receiver_errors)
             raise self.failure(f"cannot copy to {other.name}", errors)
 
     async def run(
@@ -336,7 +344,11 @@ class NodeShell(Struct, frozen=True):
     async def _run_unchecked(
         self, script: str, *arguments: str, data: bytes = b"", seconds: float = _DEFAULT_SECONDS
     ) -> tuple[int, bytes, bytes]:
-        """Run a shell script, and return its exit status, output and error output. A timeout raises ``NodeFailed``."""
+        """Run a shell script with ``data`` as its input, and return its exit status, output and error output.
+
+        Behind SSH, anything that the login has printed is removed from both outputs. Raises ``NodeFailed`` after
+        ``seconds``, or if the login succeeds without running the script.
+        """
         try:
             async with self.started(script, *arguments, errors=PIPE) as process, asyncio.timeout(seconds):
                 output, errors = await process.communicate(data)
@@ -345,17 +357,18 @@ class NodeShell(Struct, frozen=True):
         status = process.returncode or 0
         if not self._is_behind_ssh:
             return status, output, errors
-        if not status and _MARK_LINE not in output:
+        # behind SSH, a separator line is printed right before the script begins
+        if status == 0 and _SEPARATOR_LINE not in output:
             raise self.failure("the login shell did not run the command", errors)
-        return status, _after_mark(output), _after_mark(errors)
+        return status, _after_separator(output), _after_separator(errors)
 
     async def skip_login_output(self, output: asyncio.StreamReader) -> None:
         """Read the output of a ``started`` process up to the start of its script, or to the end if that never runs."""
         if not self._is_behind_ssh:
             return
         last_bytes = b""
-        while last_bytes != _MARK_LINE and (byte := await output.read(1)):
-            last_bytes = (last_bytes + byte)[-len(_MARK_LINE) :]
+        while last_bytes != _SEPARATOR_LINE and (byte := await output.read(1)):
+            last_bytes = (last_bytes + byte)[-len(_SEPARATOR_LINE) :]
 
     @contextlib.asynccontextmanager
     async def started(self, script: str, *arguments: str, errors: int = DEVNULL) -> AsyncIterator[Process]:
@@ -365,12 +378,13 @@ class NodeShell(Struct, frozen=True):
         """
         environment = await self._log_in()
         command, first_input = self.command(script, arguments)
-        shell = child_process(command, environment, stdin=PIPE, stderr=errors)
+        child = child_process(command, environment, stdin=PIPE, stderr=errors)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                process = await stack.enter_async_context(shell)
+                process = await stack.enter_async_context(child)
             except OSError as error:
                 raise self.failure(f"cannot run a shell: {error.strerror}") from None
+            # behind SSH, the script itself is sent as the first input
             if first_input and process.stdin is not None:
                 process.stdin.write(first_input)
             yield process
@@ -393,7 +407,7 @@ class NodeShell(Struct, frozen=True):
         command = _sh_command(script, *arguments)
         if host is None:
             return command, b""
-        first_input = remote_input(host, f"{_PRINT_MARK}exec {shlex.join(command)}")
+        first_input = remote_input(host, f"{_PRINT_SEPARATOR}exec {shlex.join(command)}")
         return ssh_command(host, self.environment, remote_command(host)), first_input
 
     def _container_command(self, host: ContainerHost, script: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
@@ -439,9 +453,9 @@ class NodeShell(Struct, frozen=True):
         return NodeFailed(printable(message), status)
 
 
-def _after_mark(output: bytes) -> bytes:
+def _after_separator(output: bytes) -> bytes:
     """Return the output of a script without that of the login; all output if the script has not started."""
-    return output.split(_MARK_LINE, 1)[-1]
+    return output.split(_SEPARATOR_LINE, 1)[-1]
 
 
 def _sh_command(script: str, *arguments: str) -> tuple[str, ...]:

@@ -36,5 +36,6 @@ async def download(
         except TimeoutError:
             raise failure from None
         status = await process.wait()
-        if status and not (is_in_use and status == _FILES_CHANGED):
+        is_expected_change = is_in_use and status == _FILES_CHANGED
+        if status and not is_expected_change:
             raise failure

@@ -148,7 +148,12 @@ class Executor(Struct, frozen=True):
         self.session.journal.append(*(self._record(planned).entry(journals.PLANNED) for planned in plan.steps))
 
     async def run_batch(self, batch: Sequence[PlannedStep], earlier: Collection[Outcome]) -> dict[str, Outcome]:
-        """Skip the steps that the ``earlier`` outcomes make hopeless, and run the others. Return outcomes by step."""
+        """Apply and verify a batch of repair steps, and return the outcome of each by its id.
+
+        ``earlier`` are the outcomes of the plan so far. The batch is skipped if the repair of its cause has failed.
+        A single
+        step is skipped if others of its kind have failed repeatedly, and none has worked.
+        """
         # the steps of a batch have the same cause
         if _is_unrepaired(batch[0].cause, earlier):
             return {planned.id: Outcome(planned, Verdict.LEFT_OUT, "its cause is not repaired") for planned in batch}
@@ -174,7 +179,7 @@ class Executor(Struct, frozen=True):
         """
         report_before = self.session.report
         cluster_before = self.session.cluster
-        outcomes = self._reject_outdated(batch, report_before, cluster_before)
+        outcomes = self._reject_invalid_steps(batch, report_before, cluster_before)
         valid_steps = [planned for planned in batch if planned.id not in outcomes]
 
         applied_steps: list[AppliedStep] = []
@@ -187,7 +192,9 @@ class Executor(Struct, frozen=True):
             return outcomes
 
         action = self.actions[batch[0].step.action]
-        if losses := describe_losses(await self.change.net.settle()):
+        # if the steps have started nodes, compare their restore points to find data that a server has deleted
+        remaining_points = await self.change.net.settle()
+        if losses := describe_losses(remaining_points):
             applied_steps = [replace(applied, losses=losses) for applied in applied_steps]
         verified = await verify_batch(
             self.session,
@@ -197,26 +204,32 @@ class Executor(Struct, frozen=True):
             cluster_before=cluster_before,
             seconds=self.settle,
         )
-        completed = []
+        steps_and_messages = []
         for applied, outcome in zip(applied_steps, verified, strict=True):
             outcomes[outcome.planned.id] = outcome
             # a failure and a rollback already have their last journal entry
             if not applied.has_failed and outcome.verdict is not Verdict.ROLLED_BACK:
-                completed.append((outcome.planned, f"{outcome.verdict}: {outcome.words}"))
-        self._write_journal(journals.DONE, *completed)
+                steps_and_messages.append((outcome.planned, f"{outcome.verdict}: {outcome.words}"))
+        self._write_journal(journals.DONE, *steps_and_messages)
         return outcomes
 
-    def _reject_outdated(self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster) -> dict[str, Outcome]:
-        """Return an outcome, by id, for each step that a fresh diagnosis rules out. Write these to the journal."""
+    def _reject_invalid_steps(
+        self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster
+    ) -> dict[str, Outcome]:
+        """Find the steps that must not run according to a fresh diagnosis, and write them to the journal as refused.
+
+        A step is rejected if a new plan would not have it, if an earlier step makes the same edit, or if its replicas
+        lack room. Return the outcomes of only these steps, by id.
+        """
         findings = {reported.id: reported for reported in report.findings}
         rejections: dict[str, Outcome] = {}
         # several findings can need the same edit, which would change nothing the second time
-        first_by_parameters: dict[tuple[tuple[str, str], ...], str] = {}
+        first_id_by_edit: dict[tuple[tuple[str, str], ...], str] = {}
         for planned in batch:
             rejection = self._plan_again(planned, findings.get(planned.finding), cluster)
             if rejection is None and self.actions[planned.step.action].edits_configuration:
-                first = first_by_parameters.setdefault(planned.step.parameters, planned.id)
-                if first != planned.id:
+                first_id = first_id_by_edit.setdefault(planned.step.parameters, planned.id)
+                if first_id != planned.id:
                     rejection = Outcome(planned, Verdict.NOT_NEEDED, "an earlier step makes the same edit")
             if rejection is not None:
                 rejections[planned.id] = rejection
@@ -241,15 +254,15 @@ class Executor(Struct, frozen=True):
                 return Outcome(planned, Verdict.REFUSED, "the files of its node could not be read in time")
             return Outcome(planned, Verdict.NOT_NEEDED, "the finding no longer exists")
 
-        steps = repair_of(reported, cluster, self.actions, self.repair_access, self.session.options.parameters)
-        if isinstance(steps, DeclinedStep):
-            return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {steps.reason}")
-        if any(is_same_step(planned.step, step) for step in steps):
+        new_steps = repair_of(reported, cluster, self.actions, self.repair_access, self.session.options.parameters)
+        if isinstance(new_steps, DeclinedStep):
+            return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {new_steps.reason}")
+        if any(is_same_step(planned.step, step) for step in new_steps):
             return None
         # the step is for a symptom, which the repair of its cause may well have changed
         if planned.cause is not None:
             return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
-        has_same_action = any(step.action == planned.step.action for step in steps)
+        has_same_action = any(step.action == planned.step.action for step in new_steps)
         reason = "the step is no longer correct" if has_same_action else "a different repair is needed"
         return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {reason}", is_outdated=True)
 
@@ -305,13 +318,15 @@ class Executor(Struct, frozen=True):
         # a scaling is refused for the state of its own stream, which does not predict failures of the others
         is_refusal_harmless = guard is not None
         results: list[AppliedStep | Outcome] = []
-        for planned in batch[:_MAX_FAILURES]:
+        trial_steps = batch[:_MAX_FAILURES]
+        for planned in trial_steps:
             if is_proven:
                 break
             result = await attempt_in_turn(planned)
             results.append(result)
-            # a result that is not an ``AppliedStep`` is a refusal
-            is_proven = not result.has_failed if isinstance(result, AppliedStep) else is_refusal_harmless
+            has_succeeded = isinstance(result, AppliedStep) and not result.has_failed
+            was_refused = isinstance(result, Outcome)
+            is_proven = has_succeeded or (was_refused and is_refusal_harmless)
 
         remaining = batch[len(results) :]
         if is_proven:
@@ -335,7 +350,9 @@ class Executor(Struct, frozen=True):
         try:
             if guard is not None:
                 await guard.record(step["stream"], int(step["replicas"]))
-            await action_io.announce_changes(changed_in_place(steps_in(step)))
+            # a node whose name or store the step changes needs room for a restore point
+            changed_nodes = changed_in_place(steps_in(step))
+            await action_io.announce_changes(changed_nodes)
             message = await action.apply(step, action_io)
             if guard is not None and action.replaces_replicas:
                 guard.copied_from(step["stream"], step["leader"])
@@ -422,9 +439,9 @@ class Executor(Struct, frozen=True):
         # an undo that only restores files has not read the cluster, so its snapshot has no nodes
         if cluster.nodes:
             prediction = Prediction(cluster)
-            obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
-            if obstacle:
-                raise RepairRefused(obstacle)
+            refusal = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
+            if refusal:
+                raise RepairRefused(refusal)
         return action.undo
 
     async def _undo_step(
@@ -445,6 +462,7 @@ class Executor(Struct, frozen=True):
         step = step_of(last)
         undo_id = f"undo-{last.step}-{secrets.token_hex(2)}"
         record = journal.step_of_action(undo_id, replace(step, title=f"undo {last.step}"), last.finding)
+        # some undos need all nodes of their step down at once, so that the stop of one stops them all
         stopped_together = began.before["nodes"] if self.actions[step.action].undo_stops_all_nodes else ()
         action_io = self._action_io(client, record, stopped_together)
         async with semaphore:
@@ -466,7 +484,8 @@ class Executor(Struct, frozen=True):
         Return the client, or ``None`` if no step needs one. For steps that scale streams, also return a guard, which
         compares their data before and after.
         """
-        if self.actions[steps[0].action].scales:
+        action = self.actions[steps[0].action]
+        if action.scales:
             account_ledger = await self._open_ledger(stack, steps, cluster)
             client = account_ledger.account
             # the scaling is not to blame for storage limits that are reached already
@@ -480,9 +499,10 @@ class Executor(Struct, frozen=True):
         return client, None
 
     async def _open_ledger(self, stack: AsyncExitStack, steps: Sequence[Step], cluster: Cluster) -> ledger.Ledger:
-        """Log in for the ledger, which compares the streams of some steps before and after their scaling.
+        """Log in for steps that scale streams, and return the ledger that compares these streams before and afterwards.
 
-        If the system account is available, the ledger can ask every server. Otherwise it sees only the leaders.
+        If the system account is available, the ledger can ask every server. Otherwise it sees only the leaders. The
+        connections are closed with ``stack``.
         """
         access = merge_access([Access(step["account"], ledger.subjects(step["stream"])) for step in steps])
         client = await self._log_in(stack, access, cluster, _SCALING_USER_SECONDS)

@@ -44,19 +44,23 @@ class PastStep(Struct, frozen=True):
 
 
 def history(entries: tuple[JournalEntry, ...]) -> tuple[PastStep, ...]:
-    """Return every planned step, oldest first. An undo is not listed separately from the step that it undoes."""
-    began_lines = {entry.step: line for line, entry in enumerate(entries) if entry.phase == journals.BEGAN}
+    """Return the history of every step in the journal's ``entries``, oldest first.
+
+    Each has its last entry, and the ``began`` entry with the state that it replaced. The steps of undos are omitted,
+    because the step that was undone shows the result.
+    """
+    began_line_by_step = {entry.step: line for line, entry in enumerate(entries) if entry.phase == journals.BEGAN}
     steps = []
     for step_id, last in last_entry_by_step(entries).items():
         if is_undo(step_id):
             continue
-        began = entries[began_lines[step_id]] if step_id in began_lines else None
+        began = entries[began_line_by_step[step_id]] if step_id in began_line_by_step else None
         past = PastStep(
             last=last,
             before=began,
             state=_describe_state(last, began),
             is_unchanged=last.phase == journals.FAILED and _has_old_content(began),
-            position=began_lines.get(step_id, 0),
+            position=began_line_by_step.get(step_id, 0),
         )
         steps.append(past)
     return tuple(steps)
@@ -88,8 +92,8 @@ def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversi
 
     newest_first = [step for step in reversed(all_steps) if step.can_be_undone]
     undoable_plans = [plan_of(step.last.step) for step in newest_first if step.last.action not in irreversible]
-    has_plan = bool(undoable_plans) if wanted is None else wanted in undoable_plans
-    if not has_plan:
+    can_undo_plan = bool(undoable_plans) if wanted is None else wanted in undoable_plans
+    if not can_undo_plan:
         raise UsageError(_why_nothing_to_undo(all_steps, wanted))
     plan = wanted or undoable_plans[0]
     steps = [step for step in newest_first if plan_of(step.last.step) == plan]
@@ -192,13 +196,15 @@ def _describe_interrupted_file(began: JournalEntry) -> str:
     except RepairRefused as refused:
         return str(refused)
 
+    # compare as text, because the digest of an absent file is ``None``
     if str(current_digest) == new_digest:
         content = "the complete new file"
     elif str(current_digest) == old_digest:
         content = "the complete old file"
     else:
         content = "neither the old nor the new file"
-    if not isinstance(backup, str) or not os.path.lexists(backup):
+    has_backup = isinstance(backup, str) and os.path.lexists(backup)
+    if not has_backup:
         return f"{path} is {content}"
     undo_effect = "removes" if current_digest == old_digest else "restores"
     return f"{path} is {content}; {doctor_command('fix undo', began.step)} {undo_effect} {backup}"

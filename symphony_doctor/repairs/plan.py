@@ -53,15 +53,15 @@ def make_plan(
 ) -> Plan:
     """Plan the repair of each finding that the doctor can repair: causes before symptoms, and safer repairs first.
 
-    A symptom is a finding that another one explains. It is not planned if the repair of its cause is declined, is
+    A symptom is a finding that another one explains. It is not planned if the repair of its cause is refused, is
     destructive or waits for a restart. ``name`` becomes the id of the plan. ``extra`` are parameters from the user for
     all actions, such as the lost nodes.
     """
     actions_by_name = {action.name: action for action in actions}
-    repairs, declined = _plan_findings(report, cluster, actions_by_name, repair_access, extra or {})
-    repairs, declined_for_room = _fit_into_room(repairs, cluster, actions_by_name)
+    repairs, refusals = _plan_findings(report, cluster, actions_by_name, repair_access, extra or {})
+    repairs, refusals_for_room = _fit_into_room(repairs, cluster, actions_by_name)
     steps = _number_steps(name, _sorted_by_risk(repairs, report))
-    return Plan(name, steps, (*declined, *declined_for_room))
+    return Plan(name, steps, (*refusals, *refusals_for_room))
 
 
 def _plan_findings(
@@ -71,7 +71,7 @@ def _plan_findings(
     repair_access: RepairAccess,
     extra: Mapping[str, str],
 ) -> tuple[list[_Repair], list[DeclinedStep]]:
-    """Return the accepted repairs, and the root causes whose repair is declined.
+    """Return the accepted repairs, and the root causes whose repair is refused.
 
     A symptom is planned only if its root cause, which comes earlier in the report, is repaired at once: no step for it
     is destructive or waits for a restart. ``extra`` are parameters from the user for all actions.
@@ -79,7 +79,7 @@ def _plan_findings(
     findings = {reported.id: reported for reported in report.findings}
     root_ids = {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
     repairs: list[_Repair] = []
-    declined: list[DeclinedStep] = []
+    refusals: list[DeclinedStep] = []
     repaired_at_once: set[str] = set()
     steps_of_root: dict[str, tuple[Step, ...]] = {}
     prediction = Prediction(cluster)
@@ -91,16 +91,17 @@ def _plan_findings(
         steps = repair_of(reported, cluster, actions, repair_access, extra, prediction)
         if isinstance(steps, DeclinedStep):
             if is_root:
-                declined.append(steps)
+                refusals.append(steps)
             continue
         # a symptom can have the remedy of its cause, which must run only once
-        if not steps or steps == steps_of_root.get(root_id):
+        repeats_repair_of_cause = steps == steps_of_root.get(root_id)
+        if not steps or repeats_repair_of_cause:
             continue
         repairs.append(_Repair(reported, root_id, steps))
         steps_of_root.setdefault(root_id, steps)
         if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
             repaired_at_once.add(reported.id)
-    return repairs, declined
+    return repairs, refusals
 
 
 def _root_cause_id(reported: ReportedFinding, findings: Mapping[str, ReportedFinding]) -> str:
@@ -127,14 +128,14 @@ def _fit_into_room(
         all_steps.extend(repair.steps)
     shortage_by_step = lack_of_room(all_steps, cluster, actions)
 
-    declined: list[DeclinedStep] = []
+    refusals: list[DeclinedStep] = []
     for reported, _, steps in repairs:
-        declined.extend(
+        refusals.extend(
             decline(reported, shortage_by_step[step], step.action) for step in steps if step in shortage_by_step
         )
-    declined_ids = {refusal.finding for refusal in declined}
-    fitting = [repair for repair in repairs if declined_ids.isdisjoint((repair.reported.id, repair.root_id))]
-    return fitting, declined
+    refused_ids = {refusal.finding for refusal in refusals}
+    fitting = [repair for repair in repairs if refused_ids.isdisjoint((repair.reported.id, repair.root_id))]
+    return fitting, refusals
 
 
 def _sorted_by_risk(repairs: Sequence[_Repair], report: Report) -> list[_Repair]:
@@ -192,19 +193,19 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
     for key in sorted(steps_by_stream, key=_symphony_buckets_first):
         stream = room.streams[key]
         replicas = max(int(step["replicas"]) for step in steps_by_stream[key])
-        # the configured number changes, or it stays and some replicas have no server yet
-        if replicas != stream.replicas or replicas > len(stream.nodes):
+        has_replicas_without_server = replicas > len(stream.nodes)
+        if replicas != stream.replicas or has_replicas_without_server:
             changes.append(Change(stream, replicas))
 
     shortages = {}
-    for verdict in preflight(room, changes):
-        if verdict.fits:
+    for result in preflight(room, changes):
+        if result.fits:
             continue
-        stream = verdict.change.stream
+        stream = result.change.stream
         for step in steps_by_stream[stream.account, stream.name]:
             # a provisional step was planned without the state of its stream, and is judged again with that state
-            if not (step.is_provisional and verdict.is_unknown):
-                shortages[step] = verdict.reason
+            if not (step.is_provisional and result.is_unknown):
+                shortages[step] = result.reason
     return shortages
 
 
@@ -219,8 +220,9 @@ def is_same_step(confirmed: Step, fresh: Step) -> bool:
 
     A decision between copies of a stream shows their numbers of messages. It stays valid while clients write.
     """
-    has_seen_all = set(map(without_numbers, fresh.lines)) <= set(map(without_numbers, confirmed.lines))
-    return has_seen_all and replace(fresh, title=confirmed.title, parts=confirmed.parts) == confirmed
+    confirmed_lines = {without_numbers(line) for line in confirmed.lines}
+    has_only_confirmed_lines = all(without_numbers(line) in confirmed_lines for line in fresh.lines)
+    return has_only_confirmed_lines and replace(fresh, title=confirmed.title, parts=confirmed.parts) == confirmed
 
 
 def first_remedy(reported: ReportedFinding) -> Remedy | None:
@@ -264,7 +266,8 @@ def proposals(reported: ReportedFinding, value_of: str = "") -> list[Remedy]:
     fallbacks = [remedy for remedy in candidates[1:] if not remedy.is_choice]
     # A plain restart is not among the candidates, because it is planned separately. If the finding recommends it first,
     # a choice would only be its fallback, and is dropped. It stays if the finding demands a decision in any case.
-    restart_comes_first = preferred != remedies[0] and any(step.operation for step in remedies[0].procedure)
+    recommended = remedies[0]
+    restart_comes_first = preferred != recommended and any(step.operation for step in recommended.procedure)
     if preferred.is_choice and restart_comes_first and not reported.finding.decision:
         return fallbacks
     return [preferred, *fallbacks]
@@ -320,7 +323,8 @@ def repair_of(
         refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE, steps.causes))
 
     for refusal in refusals:
-        if refusal.action != PROCEDURE:
+        is_of_named_action = refusal.action != PROCEDURE
+        if is_of_named_action:
             return refusal
     return refusals[0] if refusals else ()
 
@@ -343,20 +347,21 @@ def steps_of(
     if action is None:
         return Refusal(f"unknown action {remedy.action}")
     prediction = prediction or Prediction(cluster)
-    obstacle = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
-    if obstacle:
+    if reason := prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity):
+        # a reason that stays even without the need for a quorum is about the identity of the nodes
         is_about_identity = prediction.obstacle(needs_quorum=False, repairs_identity=action.repairs_identity)
-        return Refusal(obstacle, OTHER_IDENTITY if is_about_identity else NODE_DOWN)
-    if not remedy.action and (obstacle := _container_obstacle(remedy, cluster)):
-        return Refusal(obstacle)
+        causes = OTHER_IDENTITY if is_about_identity else NODE_DOWN
+        return Refusal(reason, causes)
+    if not remedy.action and (reason := _why_not_in_containers(remedy, cluster)):
+        return Refusal(reason)
 
     parameters = dict(remedy.parameters) if remedy.action else parameters_of(remedy)
     steps = action.plan({**extra, **parameters}, cluster)
     if isinstance(steps, Refusal):
         return steps
     for step in steps:
-        if obstacle := _access_obstacle(step, remedy, cluster, repair_access):
-            return Refusal(obstacle)
+        if reason := _why_no_access(step, remedy, cluster, repair_access):
+            return Refusal(reason)
 
     # a named action replaces the remedy's own steps, so their stops and restarts cost nothing
     procedure = () if remedy.action else remedy.procedure
@@ -366,11 +371,13 @@ def steps_of(
         with_costs = _with_costs(with_notes, prediction, procedure)
         if isinstance(with_costs, Refusal):
             return with_costs
-        accepted.append(with_costs if remedy.action else replace(with_costs, parts=remedy.parts))
+        if not remedy.action:
+            with_costs = replace(with_costs, parts=remedy.parts)
+        accepted.append(with_costs)
     return tuple(accepted)
 
 
-def _access_obstacle(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
+def _why_no_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
     """Return why the doctor cannot reach the files, the account or the services of a step; empty if it can."""
     if step.access is None:
         # a step without a NATS login works on files
@@ -410,7 +417,7 @@ def _why_files_unreachable(name: str, cluster: Cluster) -> str:
 
 
 def _why_file_unchangeable(step: Step, cluster: Cluster) -> str:
-    """Return why the file of a step cannot be changed in its container; empty if nothing shows an obstacle."""
+    """Return why the file of a step cannot be changed in its container; empty if no reason is known."""
     parameters = dict(step.parameters)
     node = cluster.node(parameters.get("node", ""))
     _, path = split_location(parameters.get("path", ""))
@@ -421,8 +428,12 @@ def _why_file_unchangeable(step: Step, cluster: Cluster) -> str:
     return ""
 
 
-def _container_obstacle(remedy: Remedy, cluster: Cluster) -> str:
-    """Return why a procedure cannot be executed in the containers of its nodes; empty if it can."""
+def _why_not_in_containers(remedy: Remedy, cluster: Cluster) -> str:
+    """Return why the steps of a remedy cannot be executed in the containers of their nodes; empty if they can.
+
+    The reason can be unknown volumes, a file that cannot be changed in its volume, or files that a container would
+    lose.
+    """
     renderer = Renderer(cluster)
     for step in remedy.procedure:
         node = cluster.node(step.node or "")
@@ -434,6 +445,7 @@ def _container_obstacle(remedy: Remedy, cluster: Cluster) -> str:
             for file in step.files:
                 if reason := why_unchangeable(node.pod.value, renderer.path(node.name, file)):
                     return reason
+    # the renderer follows the steps, and finds the files that they would lose
     return renderer.obstacle(remedy.procedure)
 
 
@@ -451,13 +463,15 @@ def _with_costs(step: Step, prediction: Prediction, procedure: Iterable[AnyStep]
     The operations are those of the step itself, of the commands that must follow it, and of the ``procedure`` that it
     executes. If one endangers data, refuse the step.
     """
-    nodes_by_operation = operations((*typed(step.afterwards), *procedure))
+    follow_up_steps = typed(step.afterwards)
+    nodes_by_operation = operations((*follow_up_steps, *procedure))
     if step.operation is not None:
         other_nodes = nodes_by_operation.get(step.operation, ())
         nodes_by_operation[step.operation] = (*other_nodes, *step.targets)
     costs = []
     for operation, nodes in nodes_by_operation.items():
-        if reason := objection(operation, prediction.forecast(operation, nodes)):
+        forecast = prediction.forecast(operation, nodes)
+        if reason := objection(operation, forecast):
             return Refusal(reason)
         streams = dict.fromkeys(stream.name for stream in prediction.affected(operation, nodes))
         if streams:

@@ -1,6 +1,6 @@
 """The refusals of a repair that only the nodes' files show, such as a lack of room. Nothing here changes a node.
 
-A rehearsal runs the code with which a step begins, so that a plan or an offer cannot disagree with the step.
+A dry run uses the code with which a step begins, so that a plan or an offer cannot disagree with the step.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import cast
 
-from symphony_doctor.changes.safety_net import NetState, StartRisks
+from symphony_doctor.changes.safety_net import StartProtectionState, StartRisks
 from symphony_doctor.derivation.node_files import compose_files
 from symphony_doctor.model.action import ActionIO, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster
@@ -26,25 +26,29 @@ from symphony_doctor.sources.remote.host import split_location
 
 
 class Rehearsal:
-    """The rehearsals on one snapshot. Each raises the step's refusal, or ``NodeFailed`` if a node cannot be read."""
+    """Dry runs of steps on one snapshot. Each raises the step's refusal, or ``NodeFailed`` for an unreadable node."""
 
     def __init__(self, cluster: Cluster, shells: Mapping[str, NodeShell]) -> None:
         self._cluster = cluster
         self._nodes = _ReadingIO(shells, running={node.name for node in cluster.nodes if node.is_up})
         self._action_io = cast("ActionIO", self._nodes)
-        self._risks = StartRisks(NetState())
+        self._risks = StartRisks(StartProtectionState())
         self._risks.state.note(cluster)
 
     async def procedure(self, step: Step) -> None:
-        """Compose the files of a procedure, and check the room for its copies. Other steps pass."""
+        """Check that a procedure can compose and replace its files, and has room for its copies and restore points.
+
+        A step of another action passes.
+        """
         steps = steps_in(step)
-        for typed_step, files in zip(steps, await compose_contents(steps, self._action_io), strict=True):
+        files_of_steps = await compose_contents(steps, self._action_io)
+        for typed_step, files in zip(steps, files_of_steps, strict=True):
             for path in files:
                 await self._require_replaceable(typed_step.node or "", path)
         await require_feasible(steps, self._action_io, self._cluster)
-        changed = changed_in_place(steps)
-        for name in sorted(changed):
-            await self.start(name, is_changed=True, changed_with=changed)
+        changed_nodes = changed_in_place(steps)
+        for name in sorted(changed_nodes):
+            await self.start(name, is_changed=True, changed_with=changed_nodes)
 
     async def edit(self, step: Step) -> None:
         """Compute the edit of a configuration file, and check that the file can be replaced."""
@@ -53,6 +57,7 @@ class Rehearsal:
         await self._require_replaceable(step["node"], path)
 
     async def _require_replaceable(self, name: str, path: str) -> None:
+        """Raise ``RepairRefused`` if the doctor could not replace the file at ``path`` on the node ``name``."""
         shell = self._nodes.node(name)
         # the planner has judged the volumes of a container
         if not is_container(shell):
@@ -65,8 +70,8 @@ class Rehearsal:
         """Check the room for a copy of the streams that the next start of a node endangers."""
         shell = self._nodes.node(name)
         at_risk = await self._risks.examine(shell, self._cluster, is_changed=is_changed, changed_with=changed_with)
-        if at_risk.obstacle:
-            raise RepairRefused(f"first make room on {name}. {at_risk.obstacle}")
+        if at_risk.refusal:
+            raise RepairRefused(f"first make room on {name}. {at_risk.refusal}")
 
 
 class _ReadingIO:
@@ -81,7 +86,8 @@ class _ReadingIO:
     def node(self, name: str) -> NodeShell:
         """Return the shell of a node, unless it would start a second container to reach the volumes."""
         shell = self._shells.get(name)
-        if shell is None or (shell.manager is not shell and name not in self._running):
+        is_stopped_container = shell is not None and shell.is_in_container and name not in self._running
+        if shell is None or is_stopped_container:
             raise NodeFailed(f"{name} has no shell")
         return shell
 
@@ -89,7 +95,8 @@ class _ReadingIO:
         """Return the content of a local or remote file; ``None`` if it does not exist."""
         host, path = split_location(location)
         for name, shell in self._shells.items():
-            if split_location(shell.place.place)[0] == host:
+            node_host, _ = split_location(shell.place.place)
+            if node_host == host:
                 return await self.node(name).read(path)
         raise NodeFailed(f"{location} is not on a node")
 

@@ -59,24 +59,24 @@ def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[De
     saved findings are not repaired.
     """
     fresh_findings = {reported.id: reported for reported in report.findings}
-    kept_ids: set[str] = set()
-    declined: list[DeclinedStep] = []
+    selected_ids: set[str] = set()
+    refusals: list[DeclinedStep] = []
     for finding in saved.findings:
         action, parameters = _first_action(finding)
         fresh = fresh_findings.get(finding.id)
         is_still_proposed = fresh is not None and _proposes(fresh, action, parameters)
         if action is None or is_still_proposed:
-            kept_ids.add(finding.id)
+            selected_ids.add(finding.id)
             continue
         if fresh is None:
             reason = "the finding no longer exists"
         else:
             reason = f"the cluster changed since the report of {saved.generated_at}: it now needs a different repair"
-        declined.append(
+        refusals.append(
             DeclinedStep(finding=finding.id, code=finding.code, problem=finding.title, action=action, reason=reason)
         )
-    findings = tuple(reported for reported in report.findings if reported.id in kept_ids)
-    return replace(report, findings=findings), tuple(declined)
+    findings = tuple(reported for reported in report.findings if reported.id in selected_ids)
+    return replace(report, findings=findings), tuple(refusals)
 
 
 def _first_action(finding: _Finding) -> tuple[str | None, dict[str, str]]:

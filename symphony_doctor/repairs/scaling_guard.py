@@ -14,6 +14,7 @@ from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.jetstream.ledger import Ledger, record_stream
 from symphony_doctor.model.action import RepairFailed, RepairRefused
 from symphony_doctor.model.scaling_mark import mark_of
+from symphony_doctor.model.words import plural
 from symphony_doctor.safety.ledger import Difference, Kind, Record, StreamCopy
 
 _CURED_BY_FEWER_REPLICAS = frozenset({Kind.FULL, Kind.MESSAGES, Kind.POSITION})
@@ -49,7 +50,7 @@ class ScalingGuard:
     async def record(self, stream: str, replicas: int) -> None:
         """Record a stream before it is scaled to ``replicas``.
 
-        Raises ``RepairRefused`` if that would remove a copy that may have more data than the remaining one.
+        Raises ``RepairRefused`` if that would remove a replica that may have more data than the leader's, which stays.
         """
         before = await record_stream(self.ledger.account, stream, _AGREE_SECONDS)
         if replicas < len(before.members):
@@ -60,8 +61,9 @@ class ScalingGuard:
                     "system-account credentials"
                 )
             quick_ledger = replace(self.ledger, seconds=_AGREE_SECONDS)
-            for difference in await quick_ledger.compare(self._record_of([before]), {}):
-                # refuse if a server's copy could not be compared, or if the leader's copy is the incomplete one
+            differences = await quick_ledger.compare(self._record_of([before]), {})
+            for difference in differences:
+                # refuse if a server's replica could not be compared, or if the leader's is the incomplete one
                 is_replica_unknown = difference.server and difference.kind is Kind.UNKNOWN
                 if difference.leader_lacks or is_replica_unknown:
                     raise RepairRefused(f"{difference.text}. Only the leader's copy is sure to stay")
@@ -69,7 +71,7 @@ class ScalingGuard:
         self._target_replicas[stream] = replicas
 
     def copied_from(self, stream: str, server: str) -> None:
-        """Record a server as the only original holder of a stream, because its copy has replaced all others.
+        """Record a server as the only one with an original replica of a stream, because that has replaced all others.
 
         If the replicas differ afterwards, the ledger may then copy from that server again.
         """
@@ -104,7 +106,11 @@ class ScalingGuard:
         ``streams`` are the states before the scaling. ``differences`` and ``audits``, by stream name, are the results
         of the comparison after it. Return new audits for only the streams that were scaled back.
         """
-        results = await for_each(lambda stream: self._roll_back(stream, _concerning(differences, stream.name)), streams)
+
+        async def roll_back(stream: StreamCopy) -> bool:
+            return await self._roll_back(stream, _concerning(differences, stream.name))
+
+        results = await for_each(roll_back, streams)
         rolled_back = [stream for stream, is_rolled_back in zip(streams, results, strict=True) if is_rolled_back]
         if not rolled_back:
             return {}
@@ -114,7 +120,7 @@ class ScalingGuard:
         for stream in rolled_back:
             cause = audits[stream.name].message
             replicas = stream.config["num_replicas"]
-            message = f"{cause}; the stream has {replicas} replica{'s' if replicas != 1 else ''} again"
+            message = f"{cause}; the stream has {plural(replicas, 'replica')} again"
             remaining = self._audit_of(_concerning(differences_after, stream.name)).differences
             if remaining:
                 new_audits[stream.name] = Audit(f"{message}, but {remaining[0]}", remaining)
@@ -138,7 +144,7 @@ class ScalingGuard:
     async def _has_changed(self, stream: str) -> bool:
         """Tell whether a stream has changed since it was recorded. True if it cannot be read.
 
-        Compare its configured and its actual number of replicas, and the mark of an unfinished scaling in its metadata.
+        Compare its configured and its actual number of replicas, and the metadata key of an unfinished scaling.
         """
         before = self._before[stream]
         with suppress(RepairFailed):
@@ -149,7 +155,7 @@ class ScalingGuard:
         return True
 
     async def _roll_back(self, before: StreamCopy, differences: Sequence[Difference]) -> bool:
-        """Remove the new replicas of a stream, if that helps and the remaining copy is complete. Return true if done.
+        """Remove the new replicas of a stream, if that helps and the remaining one is complete. Return true if done.
 
         ``before`` is its state before the scaling, and ``differences`` are the deviations from that state afterwards.
         """
@@ -159,10 +165,10 @@ class ScalingGuard:
         if not was_scaled_up or kinds.isdisjoint(_CURED_BY_FEWER_REPLICAS):
             return False
         # every server was compared, and the only difference is a limit that is reached
-        are_all_copies_complete = kinds == {Kind.FULL} and self.ledger.servers is not None
+        are_all_replicas_complete = kinds == {Kind.FULL} and self.ledger.servers is not None
         try:
-            if not are_all_copies_complete:
-                # the leader's copy stays, so a server with a complete one must lead
+            if not are_all_replicas_complete:
+                # the leader's replica stays, so a server with a complete one must lead
                 leader = await self.ledger.hand_over(self._empty_record, before, self._target_replicas, differences)
                 if not leader:
                     return False

@@ -113,9 +113,10 @@ class StepIO(ActionRequests):
         ``client`` is its NATS login, if it needs one. ``change`` holds the locks and controls the nodes, and ``record``
         writes the step's journal entries. ``stopped_together`` are the nodes that an undo needs down at once. With
         ``stops_are_gated``, the plan has already judged the effect of the stops on the quorum. ``join`` makes a cluster
-        of nodes, and ``compose`` computes their configuration files; without these, such requests are refused.
+        of nodes, ``compose`` computes their configuration files, ``restore`` brings streams back from restore points,
+        ``remove`` removes a peer, and ``saved_files`` opens a backup. Without one of these, its request is refused.
         """
-        super().__init__(client, change.session.request.seconds, self._must_have_begun)
+        super().__init__(client, change.session.request.seconds, self._require_begun)
         self.has_begun = False
         """the journal has the old state, so changes are permitted"""
         self.has_replaced_file = False
@@ -137,6 +138,7 @@ class StepIO(ActionRequests):
         self._stopped = set[str]()
         """the nodes that this step has stopped and not started again"""
         self._changed_nodes = set[str]()
+        """the nodes whose name or store this step changes, so that their starts need a restore point"""
 
     @property
     def now(self) -> float:
@@ -167,8 +169,8 @@ class StepIO(ActionRequests):
             await self._stop(name)
         if action in {"start", "restart"}:
             self._stopped.discard(name)
-            consent = self._gate_at_start.consent_to_start(name)
-            await self._change.start(self.node(name), consent, is_changed=name in self._changed_nodes)
+            accepted_risks = self._gate_at_start.consent_to_start(name)
+            await self._change.start(self.node(name), accepted_risks, is_changed=name in self._changed_nodes)
 
     def has_failed_to_start(self, name: str) -> bool:
         """Tell whether the last start of a node has failed, or its process has exited, before the node was up."""
@@ -177,7 +179,7 @@ class StepIO(ActionRequests):
     async def announce_changes(self, names: Collection[str]) -> None:
         """Note that the step changes the name or the store of some nodes, so that their starts are risky.
 
-        Raises ``GateRefused`` if their streams cannot be kept. Call it before any stop.
+        Raises ``GateRefused`` if a restore point of their streams lacks room. Call it before any stop.
         """
         self._changed_nodes.update(names)
         for name in sorted(names):
@@ -193,8 +195,8 @@ class StepIO(ActionRequests):
         # stops nodes together.
         is_gated = self._stops_are_gated and not self._stopped_together
         down_afterwards = sorted({*self._stopped, *names})
-        consent = self._gate_at_start.consent_to_step(down_afterwards, is_gated=is_gated)
-        await self._change.stop([self.node(node_name) for node_name in names], consent)
+        accepted_risks = self._gate_at_start.consent_to_step(down_afterwards, is_gated=is_gated)
+        await self._change.stop([self.node(node_name) for node_name in names], accepted_risks)
         self._stopped.update(names)
 
     async def send(self, node: str, arguments: Sequence[str], other: str, reading: Sequence[str]) -> None:
@@ -274,7 +276,7 @@ class StepIO(ActionRequests):
         return str(self._record.journal.keep(content))
 
     def began(self, before: Mapping[str, object]) -> None:
-        """Write the state that the step will replace to the journal."""
+        """Write the state that the step will replace to the journal. Only then may the step change anything."""
         # record how the hosts were reached, because an undo may have only the journal
         hosts = [shell.place.host for shell in self._access.remote.values() if shell.place.host is not None]
         by_sudo = sorted({host.url for host in hosts if host.sudo})
@@ -288,12 +290,14 @@ class StepIO(ActionRequests):
         self.has_begun = True
 
     async def replace(self, path: str, expected: bytes | None, content: bytes | None, *, keep: bool = True) -> None:
-        """Replace a file that still has the ``expected`` content. ``None`` stands for no file.
+        """Replace a local or remote file that still has the ``expected`` content. ``None`` stands for no file.
 
-        With ``keep``, the old file stays next to it.
+        With ``keep``, the old file stays next to it. Raises ``RepairRefused`` if the file has another content,
+        ``RepairFailed``
+        if it surely is unchanged after a failure, and ``RepairUncertain`` otherwise.
         """
-        self._must_have_begun()
-        shell, file = self._reach(path)
+        self._require_begun()
+        shell, file = self._shell_and_path(path)
         backup = self.kept_name(file) if keep else ""
         try:
             await node_files.replace(shell, file, expected, content, backup)
@@ -314,14 +318,14 @@ class StepIO(ActionRequests):
 
         The backup stays unless its SHA-256 is ``expected``. Return true if anything was removed.
         """
-        shell, file = self._reach(path)
-        _, backup = self._reach(kept)
+        shell, file = self._shell_and_path(path)
+        _, backup = self._shell_and_path(kept)
         try:
             return await node_files.discard_edit(shell, file, backup, expected)
         except NodeFailed as error:
             raise RepairFailed(str(error)) from None
 
-    def _reach(self, location: str) -> tuple[NodeShell, str]:
+    def _shell_and_path(self, location: str) -> tuple[NodeShell, str]:
         """Return the shell that changes a local or remote file, and the file's full path there."""
         host, path = split_location(location)
         if host:
@@ -352,7 +356,7 @@ class StepIO(ActionRequests):
                 return Path(path)
         raise RepairRefused(f"{path} is not in the directory of a node on this machine")
 
-    def _must_have_begun(self) -> None:
+    def _require_begun(self) -> None:
         """Raise ``RepairRefused`` unless the action has called ``began``, which must precede every change."""
         if not self.has_begun:
             raise RepairRefused("the action did not write the change to the journal, which is a bug")

@@ -43,7 +43,12 @@ async def verify_batch(
     cluster_before: Cluster,
     seconds: float,
 ) -> list[Outcome]:
-    """Diagnose until the findings of a batch are gone without new errors, at most for ``seconds``. Judge each step."""
+    """Diagnose until the findings of applied steps are gone without new errors, at most for ``seconds``.
+
+    Return the outcome of each step, in order. An error is new if ``report_before`` and ``cluster_before``, from
+    before the
+    batch, do not explain it.
+    """
     new_errors = _NewErrors([applied.planned.step for applied in batch], action, report_before, cluster_before)
     in_effect = [applied for applied in batch if applied.audit is None or not applied.audit.is_rolled_back]
     repaired_ids = {applied.planned.finding for applied in in_effect}
@@ -71,9 +76,9 @@ async def verify_batch(
 def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> Outcome:
     """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it.
 
-    Only a step that scaled a stream has an audit of its data. A rollback or a difference in that audit decides first,
-    then new errors, then whether the finding is gone, even after a failure. ``WRITTEN`` means that the change ``waits``
-    for a restart.
+    The first of these decides: data that a started server has deleted; a rollback or a difference in the audit, which
+    only a step that scaled a stream has; new errors; whether the finding is gone, even after a failure. ``WRITTEN``
+    means that the change ``waits`` for a restart.
     """
     planned = applied.planned
     message = applied.message
@@ -151,7 +156,8 @@ class _NewErrors:
             return False
         # a pending restart can take its severity from an earlier finding that it explains
         own_severity = reported.finding.severity or self._severities.get(reported.code) or reported.severity
-        return (own_severity if reported.finding.explains else reported.severity) >= Severity.ERROR
+        severity = own_severity if reported.finding.explains else reported.severity
+        return severity >= Severity.ERROR
 
 
 def _nodes_to_restart_for_accounts(steps: Iterable[Step]) -> set[str | None]:

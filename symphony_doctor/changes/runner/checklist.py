@@ -50,7 +50,7 @@ class Checklist:
         return any(key in self._numbers for key in keys)
 
     def has_ended(self, *keys: StepKey) -> bool:
-        """Tell whether a step has got its line."""
+        """Tell whether the step with these keys has ended, so that its result was reported."""
         return self.number(*keys) in self._ended_numbers
 
     def plan_lines(self, steps: Iterable[ChangeStep]) -> Iterator[str]:
@@ -72,10 +72,10 @@ class Checklist:
             self._dialogue.show([line, f"    {result.detail}"] if result.detail else [line])
 
     def marked(self, text: str, verdict: Verdict) -> str:
-        """Return a line with the mark of a verdict."""
-        return f"{self._mark(verdict)} {one_line(text)}"
+        """Return a text as one line that begins with the symbol of a verdict, such as a check mark."""
+        return f"{self._symbol_of(verdict)} {one_line(text)}"
 
-    def _mark(self, verdict: Verdict) -> str:
+    def _symbol_of(self, verdict: Verdict) -> str:
         if verdict in {Verdict.NOT_NEEDED, Verdict.LEFT_OUT}:
             return self._dialogue.symbol("\N{EN DASH}", "-")
         if verdict.is_failure:

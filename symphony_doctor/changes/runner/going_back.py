@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import takewhile
 
 from msgspec import Struct
 
@@ -61,27 +60,31 @@ def lost_service(session: ChangeSession, before: Cluster) -> list[str]:
 
 
 async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], checklist: Checklist) -> WayBack:
-    """Undo the begun ``steps`` as far as that is safe, the last one first. Then start the nodes that ran ``before``.
+    """Undo the begun ``steps`` of a failed change as far as that is safe, the last one first.
 
-    Every stop and start passes the gate, without the consent to any loss.
+    Then start the nodes that the change has stopped, and restart those that have got their former files back.
+    ``before`` is the cluster before the change. Every stop and start passes the gate, and no loss of data is accepted.
     """
     session = change.session
     await session.observe()
-    setback = _setback(session, before)
+    setback = _assess_setback(session, before)
 
-    undoings: list[Undoing] = []
-    for step in takewhile(lambda step: not step.is_final, reversed(steps)):
-        undoings += await step.undo(change, setback)
-    undone = [undoing for undoing in undoings if not undoing.has_failed]
-    actions = [checklist.marked(undoing.text, Verdict.DONE) for undoing in undone]
-    problems = [undoing.text for undoing in undoings if undoing.has_failed]
+    undo_results: list[Undoing] = []
+    for step in reversed(steps):
+        if step.is_final:
+            break  # it cannot be undone, so the steps before it must stay too
+        undo_results += await step.undo(change, setback)
+    successes = [result for result in undo_results if not result.has_failed]
+    actions = [checklist.marked(result.text, Verdict.DONE) for result in successes]
+    problems = [result.text for result in undo_results if result.has_failed]
 
-    for place, stopped in tuple(session.launches.stopped.items()):
+    nodes_with_restored_files = {result.node for result in successes}
+    for directory, stopped in tuple(session.launches.stopped.items()):
         name = stopped.shell.name
         node = node_at(session.cluster, stopped.shell)
         # a process that is starting may still come up, and the error of its step describes it
-        is_stopped = node is not None and node.is_down and place not in session.launches.starting
-        if not is_stopped and all(undoing.node != name for undoing in undone):
+        is_stopped = node is not None and node.is_down and directory not in session.launches.starting
+        if not is_stopped and name not in nodes_with_restored_files:
             continue
         if problem := await _start_again(change, stopped, before):
             problems.append(problem)
@@ -90,49 +93,60 @@ async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], 
     return WayBack(tuple(actions), tuple(problems))
 
 
-def _setback(session: ChangeSession, before: Cluster) -> Setback:
-    now = session.cluster
-    stopped = session.launches.stopped
-    restorable = set()
-    for place in failed_nodes(before, now).keys() & stopped.keys():
-        shell = stopped[place].shell
-        earlier = node_at(before, shell)
-        node = node_at(now, shell)
-        if earlier is None or node is None or node.loading or not could_restart(before, earlier):
+def _assess_setback(session: ChangeSession, before: Cluster) -> Setback:
+    """Compare the cluster with its state ``before`` a failed change, so that each step can decide on its undo.
+
+    Return whether writes fail that worked before, and the nodes that their former files could bring back. These are
+    nodes that the change has stopped, that no longer serve, and that were able to restart before it.
+    """
+    cluster = session.cluster
+    stopped_by_directory = session.launches.stopped
+    restorable_nodes = set()
+    for directory in failed_nodes(before, cluster).keys() & stopped_by_directory.keys():
+        stopped = stopped_by_directory[directory]
+        node_before = node_at(before, stopped.shell)
+        node = node_at(cluster, stopped.shell)
+        if node_before is None or node is None:
+            continue
+        # a server that is still loading its streams may come up by itself
+        if node.loading or not could_restart(before, node_before):
             continue
         # a running server needs a restart for its former files, so these return only if the gate allows that
-        consent = _without_losses(stopped[place])
-        if node.is_down or not Gate(now).without_consent((node.name,), operation_for(node), consent):
-            restorable.add(shell.name)
-    return Setback(frozenset(restorable), has_lost_writes=any(lost_writes(before, now)))
+        accepted_risks = _without_losses(stopped)
+        if node.is_down or not Gate(cluster).without_consent((node.name,), operation_for(node), accepted_risks):
+            restorable_nodes.add(stopped.shell.name)
+    return Setback(frozenset(restorable_nodes), has_lost_writes=any(lost_writes(before, cluster)))
 
 
 def _without_losses(stopped: StoppedNode) -> Consent:
-    """Return the part of the consent to a node's stop that also covers its way back."""
+    """Return those accepted risks of a node's stop that also apply when the runner goes back: no loss of data."""
     return Consent(pauses=stopped.consent.pauses, unknown=stopped.consent.unknown)
 
 
 async def _start_again(change: Change, stopped: StoppedNode, before: Cluster) -> str:
-    """Start a node that is down, or restart one whose files were restored. Return why that has failed, if it has.
+    """Start a node that is down, or restart one whose files were restored, and wait until it is up.
 
-    It must get the name that it had ``before``: under another one, it would join as a new peer and drop its replicas.
+    Return a sentence on the failure; empty after a success. A node that is down starts only under the name that it had
+    ``before`` the change: under another one, it would join as a new peer and drop its replicas.
     """
     session = change.session
     _, cluster = await session.diagnose()
-    # its former files can give the node its former name
+    # find the node again, because its former files can give it its former name
     node = node_at(cluster, stopped.shell) or Node(stopped.shell.name)
-    state = "stays stopped" if node.is_down else "still runs with the new files"
-    earlier = node_at(before, stopped.shell)
-    if node.is_down and earlier is not None and node.peer_name != earlier.peer_name:
-        return f"{earlier.name} {state}: its nats.config now names it {node.peer_name}."
+    consequence = "stays stopped" if node.is_down else "still runs with the new files"
+    node_before = node_at(before, stopped.shell)
+    if node.is_down and node_before is not None and node.peer_name != node_before.peer_name:
+        return f"{node_before.name} {consequence}: its nats.config now names it {node.peer_name}."
 
     restarter = Restarter(change, _without_losses(stopped))
     try:
-        diagnosis = await restarter.control(session.shells.get(node.name, stopped.shell), operation_for(node))
-        await restarter.recover(node.name, diagnosis, is_up_enough=True, is_repair=True)
+        shell = session.shells.get(node.name, stopped.shell)
+        diagnosis_before = await restarter.control(shell, operation_for(node))
+        await restarter.recover(node.name, diagnosis_before, is_up_enough=True, is_repair=True)
     except GateRefused as refusal:
-        return f"{node.name} {state}: {refusal.objection.clause}."
+        return f"{node.name} {consequence}: {refusal.objection.clause}."
     except FAILURES as error:
+        # omit the quoted lines of the server's log, with their heading
         first_line, _, _ = str(error).partition("\n")
         return f"{node.name} could not be started again: {first_line.removesuffix('. Its last lines:')}."
     return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import partial
 from typing import Final
 
 from symphony_doctor.changes import journal as journals
@@ -48,9 +49,10 @@ class RestartNode(ChangeStep):
         within: float = RECOVERY_SECONDS,
         later_nodes: Collection[str] = (),
     ) -> None:
-        """Plan a restart with the costs that ``consent`` accepts. The node must recover ``within`` so many seconds.
+        """Plan the restart of the node ``name``, whose progress is written to ``record``.
 
-        ``later_nodes`` are restarted after this one.
+        ``consent`` has the risks that the user accepts. ``command`` is a shell command to run while the node is down.
+        The node must recover ``within`` so many seconds. ``later_nodes`` are restarted after this one.
         """
         self.where = name
         self.title = f"Restart {name}"
@@ -80,34 +82,38 @@ class RestartNode(ChangeStep):
         return self.has_restarted(change.session.cluster)
 
     async def apply(self, change: Change) -> Sequence[StepResult] | None:
-        """Restart the node, or continue the restart of an earlier call. Raises ``GateRefused`` or ``RestartFailed``."""
+        """Restart the node and wait until it has recovered. Raises ``GateRefused`` or ``RestartFailed``.
+
+        If the step has a command, stop the node, run the command, and start the node. If an interrupted call has
+        already stopped the node and run the command, do only the rest.
+        """
         name = self.where
         cluster = change.session.cluster
-        restarter = Restarter(change, self._consent, self._within, lambda operation: self._note(change, operation))
+        restarter = Restarter(change, self._consent, self._within, announce=partial(self._record_operation, change))
         # while other nodes are down, this one may have no quorum, so wait only until it is up
         is_up_enough = any(node_of(cluster, other).is_down for other in self._later_nodes)
-        has_stopped = self.has_stopped(cluster)
-        if has_stopped and node_of(cluster, name).is_up:
-            # its state before the stop is unknown, so every finding on it counts as new
-            before = without_findings_on(restarter.diagnosis, name)
-            await restarter.recover(name, before, is_up_enough=is_up_enough)
+        was_stopped_earlier = self.has_stopped(cluster)
+        if was_stopped_earlier and node_of(cluster, name).is_up:
+            # only the wait is left; the node's state before the stop is unknown, so every finding on it counts as new
+            baseline = without_findings_on(restarter.diagnosis, name)
+            await restarter.recover(name, baseline, is_up_enough=is_up_enough)
             return None
 
-        runs_command = bool(self._command) and not has_stopped
+        runs_command = bool(self._command) and not was_stopped_earlier
         shell = shell_to_restart(change.session, name)
         operation = Operation.STOP if runs_command else operation_for(node_of(cluster, name))
-        before = await restarter.control(shell, operation)
-        _, cluster_before = before
+        baseline = await restarter.control(shell, operation)
+        _, cluster_before = baseline
         if not node_of(cluster_before, name).is_up:
             # the recovery tolerates earlier findings, but those of a node that was down must all disappear
-            before = without_findings_on(before, name)
+            baseline = without_findings_on(baseline, name)
         if runs_command:
             await self._run_command(change.session, shell)
             await self._start(restarter, shell)
-        await restarter.recover(name, before, is_up_enough=is_up_enough, former=server_id(cluster_before, name))
+        await restarter.recover(name, baseline, is_up_enough=is_up_enough, former=server_id(cluster_before, name))
         return None
 
-    def _note(self, change: Change, operation: Operation) -> None:
+    def _record_operation(self, change: Change, operation: Operation) -> None:
         """Record an operation right before it. The ID of the stopping server lets a later call detect the restart."""
         if operation is Operation.START:
             self._record.write(self, STARTING)
@@ -115,6 +121,7 @@ class RestartNode(ChangeStep):
             self._record.write(self, STOPPING, server=server_id(change.session.cluster, self.where))
 
     async def _run_command(self, session: ChangeSession, shell: NodeShell) -> None:
+        """Run the operator's command for the stopped node. Raises ``RestartFailed`` if it fails, or the node is up."""
         # the stop itself cannot check the processes of a container
         if node_of(await session.observe(), shell.name).is_up:
             advice = wrong_service_advice(shell, "stop")
@@ -151,7 +158,7 @@ async def await_new_accounts(session: ChangeSession, missing_before: set[str], s
 
 
 class AddSystemKey(ChangeStep):
-    """The signing key for the system account, with a restart only for it if no server accepts it yet."""
+    """The step that adds a signing key to the system account. It restarts a node if no server accepts the key yet."""
 
     title = "Get access to the system account"
     where = "system account"
@@ -167,7 +174,7 @@ class AddSystemKey(ChangeStep):
 
 
 class PrepareSystemKey(ChangeStep):
-    """The same key if a later step starts a node anyway: that start writes the key."""
+    """The step that schedules the system account's signing key for a node that a later step starts anyway."""
 
     title = "Prepare access to the system account"
     where = AddSystemKey.where
@@ -186,7 +193,7 @@ class PrepareSystemKey(ChangeStep):
 
 
 class SpreadSystemKey(ChangeStep):
-    """The end of a ``PrepareSystemKey``, after the start of its node."""
+    """The step that completes a ``PrepareSystemKey`` after the start of its node."""
 
     title = "Check that the servers accept the key of the system account"
     where = "system account on all nodes"

@@ -25,7 +25,7 @@ RESUMABLE_SECONDS: Final = 12 * 3600.0
 
 
 class Recorded(Protocol):
-    """A thing with entries in the record. ``action`` and ``where`` identify it."""
+    """A step that can have entries in a ``PlanRecord``. ``action`` and ``where`` identify it."""
 
     action: str
     where: str
@@ -33,7 +33,7 @@ class Recorded(Protocol):
 
 
 class Job(NamedTuple):
-    """The work that calls of a command share if they continue each other."""
+    """The identity of a command's task. A later call with the same job continues an unfinished plan."""
 
     cluster: str
     """distinguishes the cluster from others in the same journal"""
@@ -46,7 +46,7 @@ class Job(NamedTuple):
 
 
 class PlanRecord:
-    """The entries of one plan. None has the phase ``began``, so `fix undo` does not take the plan for a repair."""
+    """The journal entries of one plan. None has the phase ``began``, so `fix undo` does not take it for a repair."""
 
     def __init__(self, journal: Journal, job: Job, earlier: Iterable[JournalEntry] = ()) -> None:
         """Begin a record, or continue the one that has the ``earlier`` entries."""
@@ -95,21 +95,25 @@ class PlanRecord:
                 self.journal.append(self.last[key])
 
     def _remember(
-        self, step: Recorded, phase: str, words: str = "", facts: Mapping[str, Any] | None = None, server: str = ""
+        self, step: Recorded, phase: str, message: str = "", facts: Mapping[str, Any] | None = None, server: str = ""
     ) -> JournalEntry:
         """Make a new entry the last one of a step, and return it."""
         last = self.last_of(step)
         step_id = last.step if last else f"{self._plan_id}-{len(self.last) + 1}"
         parameters = {"node": step.where, "identity": self.job.cluster, "job": self.job.digest, "server": server}
-        entry = self.journal.step(step_id, step.action, step.title, step.where, **parameters).entry(phase, words, facts)
+        entry = self.journal.step(step_id, step.action, step.title, step.where, **parameters).entry(
+            phase, message, facts
+        )
         self.last[step.action, step.where] = entry
         return entry
 
 
 def open_record(journal: Journal, job: Job, *, now: float | None = None) -> PlanRecord:
-    """Return the record of a job's last plan if that is unfinished, else a new one.
+    """Return the record of a job's last plan, so that the command continues it. Return a new one if that is finished.
 
-    With the present time in ``now``, a plan without progress for ``RESUMABLE_SECONDS`` is not continued.
+    ``now`` is the present time in Unix seconds. If it is given, a plan without progress for ``RESUMABLE_SECONDS`` is
+    not
+    continued either.
     """
     cluster_entries = [entry for entry in journal.entries() if entry.parameters.get("identity") == job.cluster]
     job_entries = [entry for entry in cluster_entries if entry.parameters.get("job") == job.digest]
@@ -118,7 +122,9 @@ def open_record(journal: Journal, job: Job, *, now: float | None = None) -> Plan
     # the steps of a plan have the IDs PLAN-1, PLAN-2 and so on
     plan_id, _, _ = job_entries[-1].step.rpartition("-")
     plan_entries = [entry for entry in job_entries if entry.step.startswith(f"{plan_id}-")]
-    later_entries = cluster_entries[cluster_entries.index(plan_entries[-1]) :]
+    # another job can have started a node that this plan has left stopped
+    end_of_plan = cluster_entries.index(plan_entries[-1])
+    later_entries = cluster_entries[end_of_plan:]
     record = PlanRecord(journal, job, _with_later_starts(plan_entries, later_entries))
 
     is_unfinished = any(entry.phase != journals.DONE for entry in record.last.values())
@@ -129,13 +135,18 @@ def open_record(journal: Journal, job: Job, *, now: float | None = None) -> Plan
 def _with_later_starts(
     plan_entries: Iterable[JournalEntry], later_entries: Iterable[JournalEntry]
 ) -> list[JournalEntry]:
-    """Return the last entry of each step. One that was left ``STARTING`` is done if a later plan has done the same."""
-    last = {(entry.action, entry.where): entry for entry in plan_entries}
-    for later in later_entries:
-        own = last.get((later.action, later.where))
-        if own is not None and own.phase == STARTING and later.phase == journals.DONE:
-            last[own.action, own.where] = replace(own, at=later.at, phase=journals.DONE)
-    return list(last.values())
+    """Return the last journal entry of each step of a plan.
+
+    A step that only had to start its node (``STARTING``) counts as done if ``later_entries`` show that another plan has
+    completed the same action on that node.
+    """
+    last_by_step = {(entry.action, entry.where): entry for entry in plan_entries}
+    for later_entry in later_entries:
+        step_key = (later_entry.action, later_entry.where)
+        plan_entry = last_by_step.get(step_key)
+        if plan_entry is not None and plan_entry.phase == STARTING and later_entry.phase == journals.DONE:
+            last_by_step[step_key] = replace(plan_entry, at=later_entry.at, phase=journals.DONE)
+    return list(last_by_step.values())
 
 
 def _is_recent(entries: Sequence[JournalEntry], now: float) -> bool:

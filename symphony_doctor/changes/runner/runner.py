@@ -56,21 +56,23 @@ class Runner:
         self._begun_steps: list[ChangeStep] = []
 
     async def run_plan(self, change: Change, steps: Sequence[ChangeStep], work: Work | None = None) -> None:
-        """Record a whole plan, ``run`` it, and ``verify_service``. Raises ``PlanFailed``.
+        """Write a whole plan to the journal, execute it, and verify that clients can work as before.
 
-        If the plan does not reach its end, the next diagnosis reports the ``work``.
+        Raises ``PlanFailed``. ``work`` describes the plan in a file beside the journal. If the plan fails or is
+        interrupted,
+        that file stays, and the next diagnosis reports it.
         """
-        with WorkFile(self._session.journal, self._session.dialogue.warn) as file:
+        with WorkFile(self._session.journal, self._session.dialogue.warn) as work_file:
             if work is not None:
-                file.write(work)
+                work_file.write(work)
                 # this call replaces the abandoned calls of the same job
-                file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
+                work_file.take_over(lambda earlier: None if earlier.is_same_job(work) else earlier)
             self._record.plan(steps)
             try:
                 await self.run(change, steps)
                 await self.verify_service(change)
             except PlanFailed:
-                file.keep()
+                work_file.keep()
                 raise
 
     async def run(self, change: Change, steps: Iterable[ChangeStep]) -> None:
@@ -86,22 +88,28 @@ class Runner:
                 await self._run_step(change, step)
 
     async def _run_step(self, change: Change, step: ChangeStep) -> None:
+        """Execute one step, record it as done, and print its lines with the time that it took.
+
+        After a failure, record and print that, undo what can safely be undone, and raise ``PlanFailed``.
+        """
         number = self._checklist.number(*step.keys)
         began_at = now()
         try:
             async with self._session.dialogue.waiting(f"for step {number}"):
                 results = await self._apply(change, step)
-            self._end(step)
+            self._record_done(step)
         except FAILURES as error:
             # a journal that cannot be written may be the failure, and must not prevent the way back
             with suppress(JournalError):
                 self._record.fail(step, str(error))
             self._checklist.tick(StepResult(step.keys, step.title, Verdict.FAILED), now() - began_at)
-            raise PlanFailed(error, await self._go_back(change), step) from None
+            way_back = await self._go_back(change)
+            raise PlanFailed(error, way_back, step) from None
         for result in results:
             self._checklist.tick(result, now() - began_at)
 
     async def _apply(self, change: Change, step: ChangeStep) -> Sequence[StepResult]:
+        """Apply a step unless it is done already, and return its lines for the screen."""
         if await step.is_done(change):
             return step.result(Verdict.NOT_NEEDED)
         self._begun_steps.append(step)
@@ -111,34 +119,40 @@ class Runner:
         results = await step.apply(change)
         return step.result(Verdict.DONE) if results is None else results
 
-    def _end(self, step: ChangeStep) -> None:
+    def _record_done(self, step: ChangeStep) -> None:
         if self._record.phase_of(step) != journals.DONE:
             self._record.write(step, journals.DONE)
 
     async def verify_service(self, change: Change) -> None:
-        """After the last step, go back and raise ``PlanFailed`` if clients can do less than before the first.
+        """Check after the last step that clients can do all that they could before the first one.
 
-        A loss counts only if it outlasts an election.
+        A loss of service gets the time of an election to disappear, unless a node was left stopped. If it stays, undo
+        what can safely be undone, and raise ``PlanFailed``.
         """
         session = self._session
-        before = self._before
-        if before is None or not lost_service(session, before):
+        cluster_before = self._before
+        # ``_before`` is ``None`` if no step has run
+        if cluster_before is None or not lost_service(session, cluster_before):
             return
         losses: list[str] = []
         async with session.dialogue.waiting("until clients can work as before") as wait:
             async for _ in poll(timing.ELECTION, every=1):
                 await session.observe()
-                losses = lost_service(session, before)
+                losses = lost_service(session, cluster_before)
                 if not losses:
                     return
                 if _is_left_stopped(session):
                     break
                 wait.obstacle = losses[0]
         error = ServiceLost(f"Clients can do less than before the change: {'; '.join(losses)}.")
-        raise PlanFailed(error, await self._go_back(change))
+        way_back = await self._go_back(change)
+        raise PlanFailed(error, way_back)
 
     async def _go_back(self, change: Change) -> WayBack:
-        """Go back from the steps that have begun. Later steps get a new baseline, so that nothing is undone twice."""
+        """Undo the begun steps as far as that is safe, start the stopped nodes again, and return the result.
+
+        Afterwards the runner forgets these steps and nodes, so that a later failure undoes nothing twice.
+        """
         before = self._before or self._session.cluster
         try:
             async with self._session.dialogue.waiting("for the way back"):

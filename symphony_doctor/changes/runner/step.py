@@ -16,9 +16,9 @@ StepKey: TypeAlias = tuple[str, ...]
 
 
 class StepResult(Struct, frozen=True):
-    """The line for a step on the screen. A ``detail`` gets a further line.
+    """The line that reports the end of a step on the screen. A ``detail`` gets a further line.
 
-    The first of the ``keys`` that the plan has gives the line its number.
+    ``keys`` identify the step. The line gets the number that the plan has for the first of them.
     """
 
     keys: tuple[StepKey, ...]
@@ -36,7 +36,7 @@ class Setback(Struct, frozen=True):
 
 
 class Undoing(Struct, frozen=True):
-    """The line for a step that was undone. ``node`` must start again to load its former files."""
+    """The line that reports the undo of a step. ``node`` is a node that must start to load its former files."""
 
     text: str
     node: str = ""

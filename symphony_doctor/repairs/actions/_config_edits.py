@@ -135,7 +135,12 @@ def typed_value(key: str, value: str) -> nats_config.Value | None:
 
 
 def _take_identity(step: Step, content: bytes, files: _FileCache) -> bytes:
-    """Return a file with the identity of the step's source. Of a symphony.config, only the UI port stays."""
+    """Return the new content of a configuration file that gets the identity of the file ``step["from"]``.
+
+    A nats.config gets only the identity keys of that source. A symphony.config becomes a copy of the source, except
+    for its
+    own UI port, which differs on each node.
+    """
     source = files[step["from"]]
     if source is None:
         raise RepairRefused(f"{step['from']} no longer exists")
@@ -146,7 +151,7 @@ def _take_identity(step: Step, content: bytes, files: _FileCache) -> bytes:
     try:
         ui_port = json_edit.written_value(content, step["path"], UI_PORT)
     except json_edit.JsonEditError:
-        ui_port = None
+        ui_port = None  # the file has no readable port, so the copy gets none either
     return json_edit.replace_value(source, step["from"], UI_PORT, ui_port, adds=True)
 
 
@@ -182,9 +187,11 @@ def _decode(content: bytes) -> str:
 def _change_setting(
     content: bytes, path: str, change: SettingChange, parse: Callable[[bytes], nats_config.Map]
 ) -> bytes:
-    """Set or remove a key of a nats.config, or change an item of a list. Parse the result to verify it.
+    """Return the ``content`` of a nats.config after a change that sets or removes a key, or edits an item of a list.
 
-    Raises ``EditError`` or ``FormatError``.
+    The result is parsed with ``parse``, to verify that the key has the intended value and nothing else has changed.
+    Raises
+    ``EditError`` or ``FormatError``.
     """
     keys = tuple(change.key.split("."))
     text = _decode(content)
@@ -192,7 +199,8 @@ def _change_setting(
     if change.operation in LIST_OPERATIONS:
         old_items = nats_edit.texts(nats_edit.value_at(old_config, keys))
         new_text, new_items = _change_list(text, path, change, old_items)
-        _verify_edit(old_config, parse(new_text.encode()), keys, lambda _, after: nats_edit.texts(after) == new_items)
+        new_config = parse(new_text.encode())
+        _verify_edit(old_config, new_config, keys, lambda _, after: nats_edit.texts(after) == new_items)
         return new_text.encode()
 
     expected = typed_value(change.key, change.value) if change.operation == "set" else None
@@ -203,7 +211,8 @@ def _change_setting(
     else:
         # other types are written verbatim, without quotation marks
         new_text = nats_edit.set_source(text, path, keys, change.value)
-    _verify_edit(old_config, parse(new_text.encode()), keys, lambda _, after: nats_edit.is_same(after, expected))
+    new_config = parse(new_text.encode())
+    _verify_edit(old_config, new_config, keys, lambda _, after: nats_edit.is_same(after, expected))
     return new_text.encode()
 
 
@@ -221,10 +230,12 @@ def _change_list(text: str, path: str, change: SettingChange, items: tuple[str, 
     is_present = normalize(value) in map(normalize, items)
     if change.operation == "add":
         if is_present:
-            raise nats_edit.EditError(f"the {'route' if is_route else 'entry'} already exists")
+            noun = "route" if is_route else "entry"
+            raise nats_edit.EditError(f"the {noun} already exists")
         return nats_edit.add_item(text, path, keys, value), (value, *items)
 
-    matches = [entry for entry in items if normalize(entry) == normalize(change.old or value)]
+    value_to_remove = change.old or value
+    matches = [entry for entry in items if normalize(entry) == normalize(value_to_remove)]
     # if the new value is in the list already, a replacement only removes the old one
     can_replace = not is_present and len(matches) == 1
     if change.operation == "remove" or not can_replace:
@@ -311,7 +322,7 @@ def _verify_tls_files(old: nats_config.Map, new: nats_config.Map, location: str,
             new_file = nats_edit.value_at(new, (*block, name))
             old_file = nats_edit.value_at(old, (*block, name))
             if not isinstance(new_file, nats_config.Scalar) or nats_edit.is_same(new_file, old_file):
-                continue
+                continue  # the key names no file, or the edit has not changed it
             path = posixpath.join(posixpath.dirname(config_path), str(new_file.value))
             if files[f"{host}{path}"] is None:
                 raise nats_edit.EditError(f"{new_file.value} does not exist: install a certificate for this node first")

@@ -1,4 +1,4 @@
-"""Marks the nodes to which a procedure copies a store, from its first change until their files are complete."""
+"""Puts a marker file on each node to which a procedure copies a store, until that node's files are complete."""
 
 from __future__ import annotations
 
@@ -10,32 +10,39 @@ from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.steps import Aside, CopyFiles, MakeDirectory, Move, MoveTorn, Restart, Start, Stop
 from symphony_doctor.operations import copy_marker
 from symphony_doctor.operations.copy_marker import Marker
-from symphony_doctor.repairs.actions._procedure_steps import Executable, changed_node, marked_path, shell_of_node
+from symphony_doctor.repairs.actions._procedure_steps import Executable, changed_node, path_as_text, shell_of_node
 from symphony_doctor.safety.node_store import has_vanished_store
 
 
 async def plan_markers(steps: Sequence[Executable], action_io: ActionIO) -> tuple[Marker, ...]:
-    """Return a marker for each node that gets the whole store of another one."""
+    """Return a marker, not yet written, for each node to which the steps copy the whole store of another node.
+
+    The marker is a file that keeps the doctor from starting the node until its copy is complete. If the node afterwards
+    gets streams back from the backup of its former store, the marker contains the path of that store.
+    """
     copies = [step for step in steps if isinstance(step, CopyFiles)]
-    # by node, the former store_dir from which it gets its own streams back
-    backups = {copy.to: copy.path for copy in copies if copy.members and isinstance(copy.path, Aside)}
+    # by node, the backup of its store_dir from which it gets its own streams back
+    backup_by_node = {copy.to: copy.path for copy in copies if copy.members and isinstance(copy.path, Aside)}
+    step_id = action_io.mark
     markers = []
     for copy in copies:
-        is_whole_store = not copy.members and posixpath.basename(marked_path(copy.path)) == "jetstream"
-        if not is_whole_store or copy.to == copy.node:
+        is_whole_store = not copy.members and posixpath.basename(path_as_text(copy.path)) == "jetstream"
+        is_from_other_node = copy.node != copy.to
+        if not (is_whole_store and is_from_other_node):
             continue
         shell = shell_of_node(action_io, copy.to)
-        store_dir = posixpath.dirname(shell.path(marked_path(copy.target, action_io.mark)))
-        backup = backups.get(copy.to)
-        replaced_store = shell.path(f"{backup.marked(action_io.mark)}/jetstream") if backup else ""
-        markers.append(await copy_marker.prepare(shell, store_dir, replaced_store))
+        target_store = shell.path(path_as_text(copy.target, step_id))
+        backup = backup_by_node.get(copy.to)
+        replaced_store = shell.path(f"{backup.marked(step_id)}/jetstream") if backup else ""
+        markers.append(await copy_marker.prepare(shell, posixpath.dirname(target_store), replaced_store))
     return tuple(markers)
 
 
-def first_change(steps: Sequence[Executable], node: Node | None) -> int | None:
-    """Return the index of the step before which a node is marked: the first that creates, moves or copies a directory.
+def first_change_index(steps: Sequence[Executable], node: Node | None) -> int | None:
+    """Return the index of the step before which a node must get its marker; ``None`` if there is none.
 
-    If its store has vanished, it is the stop of the node. After that, it would look like any blank node.
+    That is the first step that creates, moves or copies a directory. If the node's store has vanished, it can already
+    be the node's stop: after that, the node would look like any blank node.
     """
     for index, step in enumerate(steps):
         if isinstance(step, Stop) and node is not None and step.node == node.name and has_vanished_store(node):
@@ -45,8 +52,8 @@ def first_change(steps: Sequence[Executable], node: Node | None) -> int | None:
     return None
 
 
-def last_change(steps: Sequence[Executable], name: str) -> int:
-    """Return the index of the step that completes the files of a marked node: its last one other than a start."""
+def last_change_index(steps: Sequence[Executable], name: str) -> int:
+    """Return the index of the step after which a node loses its marker: its last step other than a start."""
     own_steps = [index for index, step in enumerate(steps) if changed_node(step) == name]
     return max(index for index in own_steps if not isinstance(steps[index], Start | Restart))
 

@@ -12,7 +12,7 @@ from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.restore_points import PARTIAL_SUFFIX
 from symphony_doctor.model.steps import Aside, CopyFiles, Move, MoveTorn
 from symphony_doctor.operations.places import Place, locate, size_of
-from symphony_doctor.repairs.actions._procedure_steps import Executable, marked_path, shell_of_node
+from symphony_doctor.repairs.actions._procedure_steps import Executable, path_as_text, shell_of_node
 from symphony_doctor.safety.copy_room import lack_of_room, reserved_on
 from symphony_doctor.safety.server_files import versions_in
 from symphony_doctor.steps.file_commands import remains_of
@@ -28,7 +28,7 @@ async def require_feasible(steps: Sequence[Executable], action_io: ActionIO, clu
         elif isinstance(step, Move):
             await preflight.check_move(step)
         elif isinstance(step, MoveTorn):
-            await preflight.changeable(step.node or "", step.target)
+            await preflight.locate_writable(step.node or "", step.target)
 
 
 async def require_reachable(names: Sequence[str], action_io: ActionIO) -> None:
@@ -63,37 +63,48 @@ class _Preflight:
         """the size of the data that they bring, by node and device"""
 
     async def check_move(self, step: Move) -> None:
-        """Check both ends of a move. One to another disk needs room there, and frees it here."""
+        """Check both ends of a move. A move to another disk needs room on that disk, and frees room on its own."""
         name = step.node or ""
-        origin = await self.changeable(name, step.path)
-        destination = await self.changeable(name, step.target)
+        origin = await self.locate_writable(name, step.path)
+        destination = await self.locate_writable(name, step.target)
         if origin.device != destination.device:
             size = await self._size(name, step.path)
             self._reserve(name, destination, size)
             self._bytes_on_disk[self._host(name), origin.device] -= size
 
     async def check_copy(self, step: CopyFiles) -> None:
-        """Check that the target of a copy belongs to its node alone, and has room."""
-        source = step.node or ""
-        target = self._path(step.to, step.target)
-        # members are written inside the target
-        destination = await self.changeable(step.to, f"{target}/{INCOMING}" if step.members else target)
-        if source != step.to and not step.members:
-            self._claim(source, await self._locate(source, step.path))
-            self._claim(step.to, destination)
-        # members that come back from a backup are still at their target now
-        is_return = isinstance(step.path, Aside) and source == step.to
-        size = await self._size(source, target if is_return else step.path, step.members)
-        if not step.members:
+        """Raise ``RepairRefused`` unless the target of a copy is writable, belongs to its node alone, and has room.
+
+        A step copies either a whole directory, or only some ``members`` of it.
+        """
+        source_node = step.node or ""
+        target_node = step.to
+        is_whole_directory = not step.members
+        target = self._path(target_node, step.target)
+        # members first arrive in a temporary directory inside the target
+        written_path = target if is_whole_directory else f"{target}/{INCOMING}"
+        destination = await self.locate_writable(target_node, written_path)
+        if is_whole_directory and source_node != target_node:
+            # through links or mounts, the two nodes could have the same directory
+            origin = await self._locate(source_node, step.path)
+            self._claim(source_node, origin)
+            self._claim(target_node, destination)
+
+        # a backup that the procedure will make does not exist yet, so measure its content where it is now
+        comes_from_own_backup = isinstance(step.path, Aside) and source_node == target_node
+        measured_path = target if comes_from_own_backup else step.path
+        size = await self._size(source_node, measured_path, step.members)
+        if is_whole_directory:
             # the copy first removes the remains of an interrupted one
             remains = (*remains_of(target + PARTIAL_SUFFIX), *remains_of(f"{target}/{INCOMING}{PARTIAL_SUFFIX}"))
-            freed = await size_of(shell_of_node(self._action_io, step.to), *remains)
-            self._bytes_on_disk[self._host(step.to), destination.device] -= freed
-        is_whole_store = not step.members and marked_path(step.path).endswith("/jetstream")
-        reserved_bytes = reserved_on(self._cluster.node(source)) if is_whole_store else 0
-        self._reserve(step.to, destination, size, reserved_bytes)
+            freed_bytes = await size_of(shell_of_node(self._action_io, target_node), *remains)
+            self._bytes_on_disk[self._host(target_node), destination.device] -= freed_bytes
+        # with a whole store, the node also gets the storage that its streams have reserved
+        is_whole_store = is_whole_directory and path_as_text(step.path).endswith("/jetstream")
+        reserved_bytes = reserved_on(self._cluster.node(source_node)) if is_whole_store else 0
+        self._reserve(target_node, destination, size, reserved_bytes)
 
-    async def changeable(self, name: str, path: str | Aside) -> Place:
+    async def locate_writable(self, name: str, path: str | Aside) -> Place:
         """Return the place of a path on a node. Refuse one that cannot be replaced."""
         place = await self._locate(name, path)
         require_writable(place, name)
@@ -118,17 +129,23 @@ class _Preflight:
             raise RepairRefused(f"{user} and {name} both use {place.real_path}. Give each node its own directory")
 
     def _reserve(self, name: str, place: Place, size: int, reserved_bytes: int = 0) -> None:
-        """Count ``size`` bytes against the room at a place. Refuse if they leave too little for the node's server."""
+        """Count ``size`` new bytes against the free space of a ``place`` on the node ``name``, after the earlier steps.
+
+        Raises ``RepairRefused`` if too little would remain for the node's server. ``reserved_bytes`` is the storage
+        that the copied streams reserve.
+        """
         disk = (self._host(name), place.device)
         self._bytes_of_node[name, place.device] += size
         node = self._cluster.node(name)
+        config = node.nats_config.value if node is not None and isinstance(node.nats_config, Seen) else None
         versions = set(versions_in(self._cluster).values())
+        common_version = versions.pop() if len(versions) == 1 else ""
         shortage = lack_of_room(
             size,
             free_bytes=place.free_bytes - self._bytes_on_disk[disk],
             store_bytes=self._bytes_of_node[name, place.device],
-            config=node.nats_config.value if node is not None and isinstance(node.nats_config, Seen) else None,
-            version=versions.pop() if len(versions) == 1 else "",
+            config=config,
+            version=common_version,
             reserved_bytes=reserved_bytes,
         )
         if shortage:
@@ -142,7 +159,7 @@ class _Preflight:
         return await size_of(shell_of_node(self._action_io, name), *paths)
 
     def _path(self, name: str, path: str | Aside) -> str:
-        return self._action_io.node(name).path(marked_path(path, self._action_io.mark))
+        return self._action_io.node(name).path(path_as_text(path, self._action_io.mark))
 
     def _host(self, name: str) -> str:
         return self._action_io.node(name).host

@@ -60,9 +60,9 @@ class Replaced(Struct, frozen=True):
     is_new: bool = False
 
 
-def marked_path(path: str | Aside, mark: str = UNNUMBERED) -> str:
-    """Return a path as text. The name of a backup gets the ``mark``, which is the id of its step."""
-    return path.marked(mark) if isinstance(path, Aside) else path
+def path_as_text(path: str | Aside, step_id: str = UNNUMBERED) -> str:
+    """Return a path as text. The name of a backup (``Aside``) includes the id of the step that makes it."""
+    return path.marked(step_id) if isinstance(path, Aside) else path
 
 
 def changed_node(step: Executable) -> str:
@@ -73,7 +73,10 @@ def changed_node(step: Executable) -> str:
 
 
 async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> list[Contents]:
-    """Compute the files that each step will write, by path. An edit builds on the result of the earlier steps."""
+    """Compute the files that each step will write, by path, without writing any. Raises ``RepairRefused``.
+
+    Only steps that copy, derive or edit a configuration have files. An edit builds on the result of the earlier steps.
+    """
     nodes_with_new_identity = frozenset(step.node or "" for step in steps if isinstance(step, CopyConfiguration))
     files_of_steps = []
     # by node and path, the content that the steps so far will have written
@@ -82,22 +85,23 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
         files: Contents = {}
         if isinstance(step, CopyConfiguration):
             configuration = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
-            shell = shell_of_node(action_io, step.node)
-            copies = await copies_like(shell_of_node(action_io, step.source), shell, configuration)
-            files = {**configuration, **{copy.path: copy for copy in copies}}
+            target_shell = shell_of_node(action_io, step.node)
+            source_shell = shell_of_node(action_io, step.source)
+            tls_copies = await copies_like(source_shell, target_shell, configuration)
+            files = {**configuration, **{copy.path: copy for copy in tls_copies}}
         elif isinstance(step, DeriveConfiguration):
-            files = {file.path: file.content for file in await derive_files(step, action_io.node)}
+            derived_files = await derive_files(step, action_io.node)
+            files = {file.path: file.content for file in derived_files}
         elif isinstance(step, Edit) and step.change is not None:
             node = action_io.node(step.node or "")
             path = node.path(step.files[0])
-            old_content = latest_contents.get((step.node, path))
-            if not old_content:
-                old_content = await node.read(path)
+            old_content = latest_contents.get((step.node, path)) or await node.read(path)
             if old_content is None:
                 raise RepairRefused(f"{path} no longer exists")
-            files = {path: edited(old_content, path, step.change)}
-            if files[path] == old_content:
+            new_content = edited(old_content, path, step.change)
+            if new_content == old_content:
                 raise RepairRefused(f"the edit of {step.change.key} would not change {path} on {step.node}")
+            files = {path: new_content}
         files_of_steps.append(files)
         for path, content in files.items():
             if isinstance(content, bytes):
@@ -125,7 +129,7 @@ async def paths_to_replace(
             # A procedure can create a missing directory only so that its move succeeds. That directory belongs to root,
             # so it counts as new, and an undo does not bring it back.
             is_new = MakeDirectory(step.path, node=name) in steps and not await node.exists(path)
-            target = node.path(marked_path(step.target, step_id))
+            target = node.path(path_as_text(step.target, step_id))
             replaced.setdefault((node.host, path), Replaced(name, path, kept=target, is_new=is_new))
         elif isinstance(step, CopyFiles):
             backup_by_path = _replaced_by_copy(step, action_io)
@@ -135,7 +139,8 @@ async def paths_to_replace(
             # the undo of a directory includes the members that were copied into it
             has_members = isinstance(step, CopyFiles) and bool(step.members)
             parents = PurePosixPath(path).parents if has_members else ()
-            if not any((node.host, str(covering)) in replaced for covering in (path, *parents)):
+            is_covered = any((node.host, str(covering)) in replaced for covering in (path, *parents))
+            if not is_covered:
                 is_new = not await node.exists(path)
                 replaced[node.host, path] = Replaced(name, path, kept=backup, is_new=is_new)
     return tuple(replaced.values())
@@ -144,11 +149,11 @@ async def paths_to_replace(
 def _replaced_by_copy(step: CopyFiles, action_io: ActionIO) -> dict[str, str]:
     """Return the backup of each path that a copy replaces."""
     node = action_io.node(step.to)
-    target = node.path(marked_path(step.target, action_io.mark))
+    target = node.path(path_as_text(step.target, action_io.mark))
     if step.members in {(), EVERY_ENTRY}:
         return {target: kept_by_copy(target, (), action_io.mark)}
-    kept = kept_by_copy(target, step.members, action_io.mark)
-    return {node.path(f"{target}/{member}"): node.path(f"{kept}/{member}") for member in step.members}
+    backup_directory = kept_by_copy(target, step.members, action_io.mark)
+    return {node.path(f"{target}/{member}"): node.path(f"{backup_directory}/{member}") for member in step.members}
 
 
 def shell_of_node(action_io: ActionIO, name: str | None) -> NodeShell:
@@ -157,7 +162,12 @@ def shell_of_node(action_io: ActionIO, name: str | None) -> NodeShell:
 
 
 async def execute_step(step: Executable, files: Contents, action_io: ActionIO, awaited_node: str = "") -> None:
-    """Execute one step, with the ``files`` composed for it. A wait concerns the ``awaited_node``, else the cluster."""
+    """Execute one typed step of a procedure on its node.
+
+    ``files`` are the contents that were composed for a step that writes configuration files. A ``Wait`` step waits
+    for
+    the health of the ``awaited_node``, or of the whole cluster if that is empty.
+    """
     if isinstance(step, Wait):
         await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0, awaited_node)
         return
@@ -170,7 +180,7 @@ async def execute_step(step: Executable, files: Contents, action_io: ActionIO, a
         case Stop() | Start() | Restart():
             await _control_service(node, step)
         case Move():
-            target = node.path(marked_path(step.target, action_io.mark))
+            target = node.path(path_as_text(step.target, action_io.mark))
             await node_files.move(shell, node.path(step.path), target, is_aside=isinstance(step.target, Aside))
         case MoveTorn():
             target = node.path(step.target.marked(action_io.mark))
@@ -187,13 +197,14 @@ async def execute_step(step: Executable, files: Contents, action_io: ActionIO, a
             assert_never(step)
 
 
-async def _write(shell: NodeShell, files: Contents, mark: str) -> None:
+async def _write(shell: NodeShell, files: Contents, step_id: str) -> None:
+    """Write composed files to a node. Each old file stays beside the new one, with the step's id in its name."""
     for path, content in files.items():
-        kept = f"{path}.before-{mark}"
+        backup_path = f"{path}.before-{step_id}"
         if isinstance(content, bytes):
-            await node_files.write(shell, path, content, kept)
+            await node_files.write(shell, path, content, backup_path)
         else:
-            await node_files.install(shell, content, kept)
+            await node_files.install(shell, content, backup_path)
 
 
 async def _control_service(node: NodeControl, step: Stop | Start | Restart) -> None:
@@ -208,10 +219,10 @@ async def _copy(step: CopyFiles, action_io: ActionIO) -> None:
     """Copy a directory, or only some ``members`` of it, to a node."""
     source = shell_of_node(action_io, step.node)
     receiver = shell_of_node(action_io, step.to)
-    path = source.path(marked_path(step.path, action_io.mark))
-    target = receiver.path(marked_path(step.target, action_io.mark))
-    kept = kept_by_copy(target, step.members, action_io.mark) if may_replace(step) else ""
-    await node_files.copy(source, path, receiver, target, members=step.members, kept=kept)
+    path = source.path(path_as_text(step.path, action_io.mark))
+    target = receiver.path(path_as_text(step.target, action_io.mark))
+    backup_path = kept_by_copy(target, step.members, action_io.mark) if may_replace(step) else ""
+    await node_files.copy(source, path, receiver, target, members=step.members, kept=backup_path)
 
 
 async def restore_paths(

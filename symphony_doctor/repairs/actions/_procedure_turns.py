@@ -7,7 +7,11 @@ from symphony_doctor.repairs.actions._procedure_steps import Executable
 
 
 class Turn:
-    """The nodes that a procedure has down together. The next turn begins with a stop after all of them have started."""
+    """The nodes that a procedure has stopped together, and then starts again.
+
+    A procedure can have several such turns. The next one begins with a stop after all nodes of this one have
+    started.
+    """
 
     def __init__(self) -> None:
         self.stopped: list[str] = []
@@ -34,9 +38,10 @@ class Turn:
         return self.finished.isdisjoint(self.nodes)
 
     def begin(self, step: Executable) -> None:
-        """Note a step before it runs."""
+        """Note a step before it runs, so that even a failed start counts as attempted. A stop can begin a new turn."""
         name = step.node or ""
-        if isinstance(step, Stop | Restart) and self.started and set(self.stopped) <= set(self.started):
+        is_turn_complete = bool(self.started) and set(self.stopped) <= set(self.started)
+        if isinstance(step, Stop | Restart) and is_turn_complete:
             self.finished.update(self.started)
             self.stopped = []
             self.started = []

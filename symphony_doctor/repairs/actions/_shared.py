@@ -38,7 +38,10 @@ def location_of(node: Node, path: str) -> str:
 
 
 def operator_seed_file(cluster: Cluster) -> str | Refusal:
-    """Return the location of a symphony.config with which the doctor can sign for the operator, if all nodes are up."""
+    """Return the location of a symphony.config that has a seed of the operator, with which account JWTs are signed.
+
+    Refuse if no node has one. Also refuse unless all nodes are up, because the others may have a newer JWT.
+    """
     for node in cluster.nodes:
         config = node.symphony_config
         if not isinstance(config, Seen):

@@ -25,7 +25,10 @@ _PURGE = "$JS.API.ACCOUNT.PURGE.{}"
 
 
 def _plan_reissue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan a step for each of the ``accounts`` that signs its JWT again. All nodes must restart afterwards."""
+    """Plan a step for each of the ``accounts`` that signs its unchanged JWT with a key that the operator lists.
+
+    The servers refuse a JWT from any other key. All nodes must have the same JWT, and must restart afterwards.
+    """
     seed_file = operator_seed_file(cluster)
     if isinstance(seed_file, Refusal):
         return seed_file
@@ -74,13 +77,17 @@ async def _reissue(step: Step, action_io: ActionIO) -> str:
     async with editing(client_of(action_io), step["account"]) as edit:
         resolver_jwts = await edit.read()
         texts = {text.rstrip(b"\r\n") for text in resolver_jwts.held if text}
-        if {sha256(text).hexdigest() for text in texts} != {step["digest"]}:
+        digests = {sha256(text).hexdigest() for text in texts}
+        if digests != {step["digest"]}:
             raise RepairRefused("the cluster changed since the plan: the account has another JWT")
         old_jwt = decode(texts.pop())
-        seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+        symphony_config = await action_io.read(step["from"]) or b""
+        seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
         try:
             resolver_jwts.require_all(int(step["servers"]))
-            new_jwt = reissued(old_jwt, claims_of(old_jwt), operator_seed(old_jwt, seeds, resolver_jwts.trusted))
+            claims = claims_of(old_jwt)
+            signing_seed = operator_seed(old_jwt, seeds, resolver_jwts.trusted)
+            new_jwt = reissued(old_jwt, claims, signing_seed)
             action_io.began({"digest": step["digest"], "kept": action_io.keep(old_jwt.text.encode())})
             await edit.push(new_jwt, resolver_jwts.servers, seeds=seeds)
         except JwtChangeError as error:
@@ -110,7 +117,8 @@ def _plan_delete(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
 async def _delete(step: Step, action_io: ActionIO) -> str:
     """Back up the JWT of an account, and send all resolvers a deletion request that the operator has signed."""
     resolver_jwts = await read_copies(client_of(action_io), step["account"])
-    seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+    symphony_config = await action_io.read(step["from"]) or b""
+    seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
     try:
         old_jwt = resolver_jwts.newest(int(step["servers"]))
         seed = operator_seed(old_jwt, seeds, resolver_jwts.trusted)

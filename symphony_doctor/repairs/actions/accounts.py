@@ -115,13 +115,14 @@ def _newest_valid(
     ``node_tokens`` are the account's JWTs in the resolvers. ``file_tokens`` come from files and can be of any account,
     so a refusal does not list their flaws.
     """
-    valid = [token for token in (*node_tokens, *file_tokens) if push_obstacle(token, account, cluster) is None]
+    valid = [token for token in (*node_tokens, *file_tokens) if why_not_pushable(token, account, cluster) is None]
     if not valid:
-        obstacles = {push_obstacle(token, account, cluster) for token in node_tokens}
-        reasons = sorted(obstacle for obstacle in obstacles if obstacle)
+        flaws = {why_not_pushable(token, account, cluster) for token in node_tokens}
+        reasons = sorted(flaw for flaw in flaws if flaw)
         return Refusal(f"no node has a valid JWT of the account: {'; '.join(reasons) or 'none found'}")
     newest = max(valid, key=_issue_time)
-    if any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in valid):
+    is_ambiguous = any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in valid)
+    if is_ambiguous:
         return Refusal("two different JWTs of the account were issued in the same second; the correct one is unknown")
     return newest
 
@@ -214,7 +215,7 @@ def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> St
 
     A server reads the file only if it does not have the account in memory. One that runs with an older trusted JWT
     would keep that unnoticed (nats-server, ``saveIfNewer``), so it must restart after the copy. If the safety gate
-    objects to such a restart, the push is returned unchanged.
+    refuses such a restart, the push is returned unchanged.
     """
     account = push["account"]
     changes_by_node = {}
@@ -229,7 +230,7 @@ def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> St
             return push
 
     # the planner checks the access to the files of ``node``, and the permission to stop the ``nodes``
-    first_node = next(iter(changes_by_node))
+    first_node, *_ = changes_by_node
     restarts = [Restart(node=name) for name in nodes_to_restart]
     return replace(
         push,
@@ -256,7 +257,8 @@ def _has_unloaded_streams(node: Node, account: str) -> bool:
     # the log must confirm it, with a line about the account itself and not about a stream or a refused client
     for log in items_of(node.log):
         for line in log.repeated or ():
-            if line.account == account and not line.stream and not line.is_refusal:
+            is_about_account = line.account == account and not line.stream and not line.is_refusal
+            if is_about_account:
                 return True
     return False
 
@@ -266,10 +268,10 @@ def _is_trusted(token: Token | None, account: str, cluster: Cluster) -> bool:
     if token is None:
         return False
     timeless = replace(token, expires_at=None, not_before=None)
-    return push_obstacle(timeless, account, cluster) is None
+    return why_not_pushable(timeless, account, cluster) is None
 
 
-def push_obstacle(token: Token, account: str, cluster: Cluster) -> str | None:
+def why_not_pushable(token: Token, account: str, cluster: Cluster) -> str | None:
     """Return the reason why a JWT must not be pushed; ``None`` if it may be."""
     if token.kind != "account" or token.subject != account:
         return "it is not a JWT of this account"
@@ -313,7 +315,7 @@ def _describe_token(token: Token | None, account: str, cluster: Cluster) -> str:
     if token.issued_at:
         issued = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(token.issued_at))
     description = f"issued {issued}, {token.digest[:12]}"
-    if flaw := push_obstacle(token, account, cluster):
+    if flaw := why_not_pushable(token, account, cluster):
         description += f" ({flaw})"
     return description
 
@@ -444,12 +446,13 @@ async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, server_count:
 
 
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
-    """Restore the files of the resolvers, and delete those that the step has created.
-
-    A file that has changed since prevents the undo of a push. The undo of a copy leaves only that file, because such a
-    change is a reason why a copy ends midway.
+    """Restore the JWT files of the resolvers after a push or a copy, and delete those that the step has created.
 
     ``before["files"]`` has the backup of each file by path; ``None`` if the file did not exist.
+
+    A file that has changed since the step prevents the whole undo of a push. The undo of a copy skips only that
+    file,
+    because such a change is one of the reasons why a copy ends midway.
     """
     backups: Mapping[str, str | None] = before.get("files") or {}
     if not backups:
@@ -467,10 +470,13 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     if not unrestored_contents:
         raise RepairRefused("nothing to undo: all files have their former content")
     restorable = {
-        path: content for path, content in unrestored_contents.items() if _is_left_by(step, content, old_contents[path])
+        path: content
+        for path, content in unrestored_contents.items()
+        if _is_result_of(step, content, old_contents[path])
     }
     changed_paths = [path for path in unrestored_contents if path not in restorable]
-    if changed_paths and (step.action != copy.name or not restorable):
+    can_undo_in_part = step.action == copy.name and bool(restorable)
+    if changed_paths and not can_undo_in_part:
         raise RepairRefused(f"{changed_paths[0]} changed after the repair")
 
     action_io.began({"files": dict.fromkeys(restorable, step["digest"])})
@@ -481,7 +487,7 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     return "; ".join(results)
 
 
-def _is_left_by(step: Step, content: bytes | None, old_content: bytes | None) -> bool:
+def _is_result_of(step: Step, content: bytes | None, old_content: bytes | None) -> bool:
     """Tell whether a step explains the present ``content`` of a file. A copy first removes a damaged file."""
     if content is not None:
         return sha256(content.rstrip(b"\r\n")).hexdigest() == step["digest"]

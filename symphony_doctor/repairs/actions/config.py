@@ -47,7 +47,10 @@ _NODE_SPECIFIC_KEYS: Final = frozenset(
 
 
 def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan a step of ``action`` for each edit of a remedy. The refusal of one edit refuses them all."""
+    """Plan one step of the action named ``action`` for each edit in the parameters of a remedy.
+
+    If any edit is refused, all are. The removal of a key that a node does not set needs no step.
+    """
     if lacking := missing_parameters(parameters, "file", "key", "nodes", "operation"):
         return Refusal(lacking)
     file = parameters["file"]
@@ -56,7 +59,8 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
     changes = _with_route_logins(changes_of(parameters))
     # --value-of names the node whose value the others get, so that node must not lose it
     chosen_node = parameters.get("value_of")
-    if any(name == chosen_node and change.operation in {"copy", "unset"} for name, change in changes):
+    overwrites_chosen = any(name == chosen_node and change.operation in {"copy", "unset"} for name, change in changes)
+    if overwrites_chosen:
         return Refusal(
             f"the repair changes {parameters['key']} on {chosen_node}. The doctor does not copy this value from it"
         )
@@ -96,8 +100,8 @@ def _plan_edit(
     top_key, _, _ = change.key.partition(".")
     is_identity_key = top_key in IDENTITY
     copies_identity = action == COPY_IDENTITY and change.operation == "copy"
-    # the identity (operator, system account, preloaded accounts) changes only by such a copy, which changes nothing
-    # else
+    # The identity is the operator, the system account and the preloaded accounts. Only the action that copies the
+    # identity may change these keys, and that action may change no other key.
     if is_identity_key != copies_identity:
         return Refusal(f"{change.key} is part of the identity, which the doctor only copies as a whole")
     node = cluster.node(node_name)
@@ -221,7 +225,8 @@ def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal 
     block, _, name = key.rpartition(".")
     has_listen = bool(_settings_under(config.settings, f"{block}.listen".lstrip(".")))
     has_block = not block or bool(_settings_under(config.settings, block))
-    if name == "port" and not settings and (has_listen or not has_block):
+    adds_port = name == "port" and not settings
+    if adds_port and (has_listen or not has_block):
         return Refusal(f"nats.config of {node} does not set the port with {key}")
     if block == "cluster" and config.cluster is None:
         return Refusal(f"nats.config of {node} has no cluster block. Add it by hand")
@@ -265,7 +270,7 @@ def _restores_store_in_use(change: SettingChange, cluster: Cluster, node: Node) 
 def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusal | None:
     """Refuse a server name that another node has, or with which a server would lose data.
 
-    A renamed server becomes a new peer, and deletes its copy of every stream.
+    A renamed server becomes a new peer, and deletes its replica of every stream. Return ``None`` if the name is safe.
     """
     other_names = [other.server_name for other in cluster.nodes if other is not node]
     is_taken = any(isinstance(name, Seen) and name.value == new_name for name in other_names)
@@ -348,8 +353,9 @@ def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step 
         value_parameter = ("from", location_of(source, source.symphony_config.value.path))
     else:
         json_value = change.value if UNQUOTED_VALUE.fullmatch(change.value) else json.dumps(change.value.strip('"'))
-        new_value = json_value if operation == "set" else "(not set)"
-        summary = f"set {key}" if operation == "set" else f"remove {key}"
+        is_removal = operation == "unset"
+        new_value = "(not set)" if is_removal else json_value
+        summary = f"remove {key}" if is_removal else f"set {key}"
         value_parameter = ("value", json_value)
 
     path = location_of(node, node.symphony_config.value.path)
@@ -428,7 +434,8 @@ def _digest(content: bytes) -> str:
 async def undo_edit(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore a file from its backup and remove the backup, unless either was changed after the repair.
 
-    If the file already has its old content, as after an interrupted step, only the backup is removed.
+    If the file already has its old content, as after an interrupted step, only the backup is removed. ``before`` is the
+    state in the journal: the path of the backup (``kept``), and the digests of the old and the edited file.
     """
     path = step["path"]
     backup = str(before["kept"])

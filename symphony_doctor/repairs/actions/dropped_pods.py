@@ -20,25 +20,30 @@ from symphony_doctor.safety.scaled_down import dropped_pods
 
 
 def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan one step that removes all dropped pods from the meta group. Refuse if only they have some data."""
+    """Plan one step that removes the pods beyond a StatefulSet's spec.replicas from the meta group.
+
+    After a scale-down, these pods no longer run but are still peers. Refuse if some data exists only on them.
+    """
     pods = [pod for pod in dropped_pods(cluster) if pod.is_peer]
     system = system_account(cluster)
     if not pods or system is None:
         return Refusal(f"no pod beyond spec.replicas is known to be a peer. {DIAGNOSE_AGAIN}")
     names = join_names(pod.name for pod in pods)
     risks = lost_with(cluster, Operation.REMOVE, [pod.server for pod in pods])
-    if lost := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
-        return Refusal(f"without {names}, the cluster would lose {first_few(lost, 3)}. Scale back first")
+    if lost_data := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
+        return Refusal(f"without {names}, the cluster would lose {first_few(lost_data, 3)}. Scale back first")
 
-    last = pods[-1]
+    # the step names only the last pod, and its removal includes the other dropped pods
+    last_pod = pods[-1]
     # without reports of the servers, the step waits for the system account, and is planned again with it
-    if any(isinstance(node.jetstream, Seen) for node in cluster.nodes):
-        removal = plan_removal(cluster, last.label, has_access=lambda _: True)
+    has_server_reports = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
+    if has_server_reports:
+        removal = plan_removal(cluster, last_pod.label, has_access=lambda _: True)
         if isinstance(removal, Refusal):
             return removal
     step = Step(
         action=remove.name,
-        parameters=(("peer", last.server),),
+        parameters=(("peer", last_pod.server),),
         title=f"Remove {names} from the cluster permanently",
         where="the meta group",
         changes=(
@@ -49,7 +54,7 @@ def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
         ),
         risk=Risk.DESTRUCTIVE,
         access=Access(system, ("$SYS.REQ.SERVER.PING",)),
-        confirm=last.name,
+        confirm=last_pod.name,
     )
     return (step,)
 

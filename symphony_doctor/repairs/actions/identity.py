@@ -21,7 +21,11 @@ from symphony_doctor.safety.data_identity import DataIdentity
 
 
 def _plan_from_peer(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan a step for each foreign file, which takes the identity from the node ``from``."""
+    """Plan a step for each configuration file whose identity differs from that of the stored data.
+
+    The file gets the operator and the accounts of the node in the parameter ``from``, whose files must match the
+    data.
+    """
     if lacking := missing_parameters(parameters, "from"):
         return Refusal(lacking)
     identity = DataIdentity(cluster)
@@ -35,7 +39,10 @@ def _plan_from_peer(parameters: Mapping[str, str], cluster: Cluster) -> tuple[St
 
 
 def _plan_from_backup(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan a step for each foreign file, which takes the identity from a backup in the directory ``backups``."""
+    """Plan a step for each configuration file whose identity differs from that of the stored data.
+
+    The file gets the identity from a backup in the directory that the parameter ``backups`` names.
+    """
     if lacking := missing_parameters(parameters, "backups"):
         return Refusal(lacking)
     identity = DataIdentity(cluster)
@@ -45,12 +52,14 @@ def _plan_from_backup(parameters: Mapping[str, str], cluster: Cluster) -> tuple[
     steps = []
     for node, file in _foreign_files(cluster, identity):
         # the saved file gets a name beside the present one, because paths in its directory must stay as they are
-        source = {"from": f"{_location(node, file)} (saved)", "backups": directory, "system": identity.system_account}
+        saved_location = f"{_location(node, file)} (saved)"
+        source = {"from": saved_location, "backups": directory, "system": identity.system_account}
         steps.append(_step(RESTORE_SAVED_IDENTITY, node, file, "the newest backup that has it", source))
     return _refuse_other_files(cluster, identity) or tuple(steps)
 
 
 def _foreign_files(cluster: Cluster, identity: DataIdentity) -> Iterator[tuple[Node, str]]:
+    """Yield the node and the name of each configuration file whose identity is not that of the stored data."""
     for name, files in identity.foreign_files.items():
         for file in files:
             yield node_of(cluster, name), file
@@ -74,16 +83,17 @@ def _location(node: Node, file: str) -> str:
     return location_of(node, config.value.path if isinstance(config, Seen) else file)
 
 
-def _step(action: str, node: Node, file: str, source_words: str, source: Mapping[str, str]) -> Step:
+def _step(action: str, node: Node, file: str, source_description: str, source_parameters: Mapping[str, str]) -> Step:
+    """Return the step that gives a node's ``file`` the identity from another source, such as a peer or a backup."""
     path = _location(node, file)
-    changed = "operator, system_account and resolver_preload" if file == NATS_CONFIG else "all but network.uiport"
-    parameters = {"file": file, "path": path, "operation": TAKE_IDENTITY, "node": node.name, **source}
+    changed_keys = "operator, system_account and resolver_preload" if file == NATS_CONFIG else "all but network.uiport"
+    parameters = {"file": file, "path": path, "operation": TAKE_IDENTITY, "node": node.name, **source_parameters}
     return Step(
         action=action,
         parameters=tuple(parameters.items()),
         title=f"Restore the identity in {file} on {node.name}",
         where=path,
-        changes=(f"{changed}: from {source_words}", "the old file is kept next to it"),
+        changes=(f"{changed_keys}: from {source_description}", "the old file is kept next to it"),
         risk=Risk.SAFE,
     )
 
@@ -112,6 +122,6 @@ restore_from_backup = replace(
     title="Give configuration files the identity in a backup",
     plan=_plan_from_backup,
     apply=_apply_from_backup,
-    # a rehearsal could not open the backup
+    # a dry run could not open the backup
     edits_configuration=False,
 )

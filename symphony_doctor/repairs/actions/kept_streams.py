@@ -35,17 +35,18 @@ def _nodes_with_points(cluster: Cluster) -> list[Node]:
     return [node for node in cluster.nodes if isinstance(node.store, Seen) and node.store.value.restore_points]
 
 
-def _where(cluster: Cluster) -> str:
+def _names_with_points(cluster: Cluster) -> str:
     return ", ".join(node.name for node in _nodes_with_points(cluster))
 
 
 def _plan_comparison(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan to compare all restore points with the stores. That needs a quorum, and the nodes of the points must run."""
     if not Gate(cluster).has_quorum:
         return _NO_QUORUM
     if stopped := [node.name for node in _nodes_with_points(cluster) if node.is_down]:
         return Refusal(f"the comparison follows the next start of {join_names(stopped)}")
     changes = ("wait until a server would have deleted unknown streams", "remove the copies whose data is still there")
-    return (Step(compare.name, (), compare.title, _where(cluster), changes, Risk.SAFE),)
+    return (Step(compare.name, (), compare.title, _names_with_points(cluster), changes, Risk.SAFE),)
 
 
 async def _compare(_: Step, action_io: ActionIO) -> str:
@@ -56,67 +57,78 @@ async def _compare(_: Step, action_io: ActionIO) -> str:
 
 
 def _plan_restore(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Plan to restore the streams in all restore points. Refuse while a store still has unassigned streams."""
     if not Gate(cluster).has_quorum:
         return _NO_QUORUM
-    if holders := Prediction(cluster).unassigned:
+    if unassigned_by_node := Prediction(cluster).unassigned:
         return Refusal(
-            f"the store of {join_names(sorted(holders))} can have a more complete copy. Repair DL001 first",
+            f"the store of {join_names(sorted(unassigned_by_node))} can have a more complete copy. Repair DL001 first",
             frozenset({("DL001", "")}),
         )
-    return (Step(restore.name, (), restore.title, _where(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
+    return (Step(restore.name, (), restore.title, _names_with_points(cluster), _RESTORE_CHANGES, Risk.DISRUPTIVE),)
 
 
 def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan to restart the nodes with unassigned streams, to start those that are down, and to restore the streams."""
+    """Plan to bring the streams into the cluster that nodes have on disk, but that the meta group does not know.
+
+    The step stops these nodes, copies the streams to restore points, starts the nodes, and restores the streams.
+    It also starts the other nodes that are down, for a quorum. It is destructive if a stop loses the only replica of
+    some data.
+    """
     prediction = Prediction(cluster)
-    holders = sorted(prediction.unassigned)
+    nodes_with_streams = sorted(prediction.unassigned)
     running = {node.name for node in cluster.nodes if node.is_up}
-    others = [node for node in cluster.nodes if node.name not in holders]
-    if unfit := [name for name in holders if not _can_serve_streams(node_of(cluster, name))]:
+    if unfit := [name for name in nodes_with_streams if not _can_serve_streams(node_of(cluster, name))]:
         return Refusal(f"with the present nats.config, JetStream would not start on {join_names(unfit)}")
-    names = [*holders, *(node.name for node in others if node.is_down and _can_serve_streams(node))]
-    if len(running.union(names)) < cluster.majority:
+    other_nodes = [node for node in cluster.nodes if node.name not in nodes_with_streams]
+    startable_others = [node.name for node in other_nodes if node.is_down and _can_serve_streams(node)]
+    nodes_to_start = [*nodes_with_streams, *startable_others]
+    if len(running.union(nodes_to_start)) < cluster.majority:
         return Refusal(f"too few nodes can be started from here for a quorum. Use {node_options()}")
-    if reason := untested(versions_in(cluster)) or _other_danger(prediction, names):
+    if reason := untested(versions_in(cluster)):
+        return Refusal(reason)
+    if reason := _why_start_loses_more(prediction, nodes_to_start):
         return Refusal(reason)
 
-    losses = Holdings(cluster).lost_in_turn([(Operation.STOP, name) for name in holders if name in running])
-    has_quorum_meanwhile = len(running.difference(holders)) >= cluster.majority
+    stops = [(Operation.STOP, name) for name in nodes_with_streams if name in running]
+    losses = Holdings(cluster).lost_in_turn(stops)
+    has_quorum_meanwhile = len(running.difference(nodes_with_streams)) >= cluster.majority
     outage = "" if has_quorum_meanwhile else "; the cluster has no quorum meanwhile"
     is_destructive = any(isinstance(loss, OnlyCopy) for loss in losses)
+    started_names = join_names(nodes_to_start)
     changes = (
-        f"check that the streams can be restored, and stop {join_names(holders)}{outage}",
+        f"check that the streams can be restored, and stop {join_names(nodes_with_streams)}{outage}",
         "copy the streams to a restore point in store_dir; those that differ between the nodes leave the store",
-        f"start {join_names(names)}; the streams are unavailable for about a minute, and the servers delete them",
+        f"start {started_names}; the streams are unavailable for about a minute, and the servers delete them",
         *_RESTORE_CHANGES,
         "without credentials, the system account gets a lasting signing key",
         *(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses),
     )
-    return (
-        Step(
-            action=adopt.name,
-            parameters=(("nodes", ",".join(names)),),
-            title=adopt.title,
-            where=", ".join(names),
-            changes=changes,
-            risk=Risk.DESTRUCTIVE if is_destructive else Risk.DISRUPTIVE,
-            confirm=holders[0] if is_destructive else "",
-        ),
+    step = Step(
+        action=adopt.name,
+        parameters=(("nodes", ",".join(nodes_to_start)),),
+        title=adopt.title,
+        where=", ".join(nodes_to_start),
+        changes=changes,
+        risk=Risk.DESTRUCTIVE if is_destructive else Risk.DISRUPTIVE,
+        confirm=nodes_with_streams[0] if is_destructive else "",
     )
+    return (step,)
 
 
 def _can_serve_streams(node: Node) -> bool:
     return isinstance(node.nats_config, Seen) and not cannot_start(node) and not lacks_jetstream(node)
 
 
-def _other_danger(prediction: Prediction, names: list[str]) -> str:
+def _why_start_loses_more(prediction: Prediction, names: list[str]) -> str:
     """Return why the start of some nodes would lose more than the unassigned streams; empty if it would not."""
-    restored = set(chain.from_iterable(prediction.unassigned.values()))
+    unassigned_streams = set(chain.from_iterable(prediction.unassigned.values()))
     for risk in prediction.forecast(Operation.START, names).risks:
         if not isinstance(risk, Loss):
             continue
         is_deletion = risk.danger in {Danger.UNASSIGNED, Danger.EMPTY_MAJORITY, Danger.RENAME}
-        if not (is_deletion and restored.issuperset(risk.streams)):
+        is_restored_afterwards = is_deletion and unassigned_streams.issuperset(risk.streams)
+        if not is_restored_afterwards:
             return refusal(Operation.START, risk)
     return ""
 

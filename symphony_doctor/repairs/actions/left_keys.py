@@ -53,7 +53,8 @@ def _removal_step(account: str, keys: Sequence[str], seed_file: str, cluster: Cl
 
 async def _apply(step: Step, action_io: ActionIO) -> str:
     """Back up the newest JWT of an account, and push it again without the temporary signing keys of the step."""
-    seeds = seeds_in(await action_io.read(step["from"]) or b"", nkey.Kind.OPERATOR)
+    symphony_config = await action_io.read(step["from"]) or b""
+    seeds = seeds_in(symphony_config, nkey.Kind.OPERATOR)
     async with editing(client_of(action_io), step["account"]) as edit:
         resolver_jwts = await edit.read()
         try:

@@ -149,9 +149,9 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
         raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
     action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": view.cluster_size})
     await _remove_peer(action_io, name, peer.peer)
-    outcome = f"{name} is no longer a peer"
+    message = f"{name} is no longer a peer"
     warning = await meta_peers.store_removal(client_of(action_io), view.leader)
-    return f"{outcome}. {warning}" if warning else outcome
+    return f"{message}. {warning}" if warning else message
 
 
 async def _remove_peer(action_io: ActionIO, name: str, peer_id: str) -> None:
@@ -163,14 +163,20 @@ async def _remove_peer(action_io: ActionIO, name: str, peer_id: str) -> None:
 
 
 def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan a forced quorum among the running servers. The user must have declared all other peers ``lost``."""
+    """Plan to force a quorum among the running servers, and to remove all other peers from the meta group.
+
+    This is the last resort after a majority is permanently lost. The parameter ``lost`` must name exactly the peers
+    that
+    do not run, and all running servers must support META.RESCUE.
+    """
     system = system_account(cluster)
     if system is None:
         return Refusal(_NO_SYSTEM_ACCOUNT)
     views = meta_views(cluster)
     running = running_nodes(cluster)
     # after an interrupted rescue, a minority has a leader for five minutes, and the lost peers still count
-    if any(view.leader and len(running) > view.size // 2 for view in views.values()):
+    has_leader_with_majority = any(view.leader and len(running) > view.size // 2 for view in views.values())
+    if has_leader_with_majority:
         return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE_AGAIN}")
 
     advice = with_doctor_commands(_REPLACE_ADVICE) if parameters.get("lost") else "Start a majority of the nodes"
@@ -295,7 +301,8 @@ async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
     for name in lost:
         if name in peer_id_by_name:
             await _remove_peer(action_io, name, peer_id_by_name[name])
-    return f"the meta group has a leader again, and {', '.join(lost)} {'is' if len(lost) == 1 else 'are'} removed"
+    verb = "is" if len(lost) == 1 else "are"
+    return f"the meta group has a leader again, and {', '.join(lost)} {verb} removed"
 
 
 async def _force_leader(action_io: ActionIO, quorum: int, server_count: int) -> None:

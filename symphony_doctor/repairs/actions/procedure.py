@@ -58,8 +58,8 @@ from symphony_doctor.operations.copy_marker import Marker
 from symphony_doctor.operations.owners import former_owners, restore_owners
 from symphony_doctor.operations.shell import NodeFailed
 from symphony_doctor.repairs.actions._procedure_markers import (
-    first_change,
-    last_change,
+    first_change_index,
+    last_change_index,
     plan_markers,
     remove_markers,
     write_markers,
@@ -71,7 +71,7 @@ from symphony_doctor.repairs.actions._procedure_steps import (
     changed_node,
     compose_contents,
     execute_step,
-    marked_path,
+    path_as_text,
     paths_to_replace,
     restore_paths,
 )
@@ -236,12 +236,18 @@ def _decode_steps(text: str) -> tuple[Executable, ...]:
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan all steps of a procedure as one step. It is destructive if its stops lose the only copy of some data."""
+    """Plan one step of `fix` that executes all typed steps of a procedure, which ``parameters`` has as JSON.
+
+    The step is destructive if its stops lose the only replica of some data. For a rollback or an undo, its
+    parameters also
+    name the nodes that it changes, those of them that run now, and those that must not start with their present
+    files.
+    """
     if "steps" not in parameters:
         return Refusal(parameters.get("refused", "the remedy has no steps"))
     steps = _decode_steps(parameters["steps"])
-    if obstacle := _obstacle(steps, cluster):
-        return Refusal(obstacle)
+    if reason := _why_refused(steps, cluster):
+        return Refusal(reason)
 
     operations = [(step.operation, step.node) for step in steps if step.operation and step.node]
     # each loss is either the only copy of some data, or another danger of these operations
@@ -275,27 +281,34 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
 
 
 def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
-    """Return the running nodes that would lose data if they started with the files that they have now."""
+    """Return those of the running nodes ``names`` that would lose data if they started with their present files."""
     prediction = Prediction(cluster)
-    taken_server_names = {node.peer_name for node in cluster.nodes if node.name not in names}
+    other_server_names = {node.peer_name for node in cluster.nodes if node.name not in names}
     endangered = []
     for name in names:
         # under another node's name, it would accept writes to that node's streams
-        has_namesake = node_of(cluster, name).peer_name in taken_server_names
+        shares_server_name = node_of(cluster, name).peer_name in other_server_names
         risks = prediction.forecast(Operation.RESTART, [name]).risks
-        if has_namesake or any(not isinstance(risk, Loss) or risk.danger in _DANGERS_OF_FILES for risk in risks):
+        # of the predicted losses, only those count that the node's files cause; any other kind of risk counts too
+        has_risk_in_files = any(not isinstance(risk, Loss) or risk.danger in _DANGERS_OF_FILES for risk in risks)
+        if shares_server_name or has_risk_in_files:
             endangered.append(name)
     return endangered
 
 
-def _endangered(step: Step) -> Sequence[str]:
+def _endangered_nodes(step: Step) -> Sequence[str]:
     """Return the nodes that must not start after a step's files are restored."""
     return split_names(dict(step.parameters).get(_ENDANGERED, ""))
 
 
 def _without_undisturbed(names: Sequence[str], step: Step) -> list[str]:
-    """Omit the servers that kept running while a step derived their files. The old files may prevent a start."""
-    if not all(isinstance(part, DeriveConfiguration | Wait) for part in _decode_steps(step["steps"])):
+    """Return those of the nodes ``names`` that a rollback or an undo of a procedure may stop.
+
+    If the procedure only derived configuration files, the servers that kept running are omitted. Their old files were
+    damaged, and may prevent a start.
+    """
+    only_derives_files = all(isinstance(part, DeriveConfiguration | Wait) for part in _decode_steps(step["steps"]))
+    if not only_derives_files:
         return list(names)
     return [name for name in names if name not in split_names(step["running"])]
 
@@ -307,15 +320,20 @@ def _explain_endangered(nodes: Sequence[str]) -> str:
     return f"{state}. {doctor_command('run')} shows the next step"
 
 
-def _obstacle(steps: Sequence[Executable], cluster: Cluster) -> str:
-    """Return why steps must not run: an unknown node, one that could not rejoin, or an untested layout of a store."""
+def _why_refused(steps: Sequence[Executable], cluster: Cluster) -> str:
+    """Return why the steps of a procedure must not run; empty if they may.
+
+    They must not name an unknown node. If they stop just one node, that must be able to rejoin the others. And they may
+    change parts of a store only for NATS versions whose file layout the doctor was tested with.
+    """
     step_nodes = [step.node for step in steps]
     for name in (*_changed_nodes(steps), *step_nodes):
         if name and cluster.node(name) is None:
             return f"{name} is not a node of the cluster"
-    stopped = {step.node for step in steps if isinstance(step, Stop | Restart)}
+    stopped_nodes = {step.node for step in steps if isinstance(step, Stop | Restart)}
     for node in cluster.nodes:
-        if stopped == {node.name} and node.is_up and (reason := expired_peers(cluster, node)):
+        is_stopped_alone = stopped_nodes == {node.name} and node.is_up
+        if is_stopped_alone and (reason := expired_peers(cluster, node)):
             return f"{node.name} could not rejoin, because {reason}. Renew these first"
     if not any(_changes_part_of_store(step) for step in steps):
         return ""
@@ -330,9 +348,9 @@ def _changes_part_of_store(step: Executable) -> bool:
     if isinstance(step, CopyFiles):
         # without members, the target directory itself is written
         members = step.members or ("",)
-        paths = [f"{marked_path(step.target)}/{member}" for member in members]
+        paths = [f"{path_as_text(step.target)}/{member}" for member in members]
     elif isinstance(step, Move):
-        paths = [marked_path(step.path), marked_path(step.target)]
+        paths = [path_as_text(step.path), path_as_text(step.target)]
     else:
         return False
     return any(_IN_STORE.search(path) for path in paths)
@@ -344,12 +362,14 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
         verb = "start" if isinstance(step, Start) else step.operation
         yield f"{verb} Symphony"
     elif isinstance(step, Move):
-        yield f"move {step.path} {'aside' if isinstance(step.target, Aside) else f'to {step.target}'}"
+        destination = "aside" if isinstance(step.target, Aside) else f"to {step.target}"
+        yield f"move {step.path} {destination}"
     elif isinstance(step, MoveTorn):
         parts = plural(len(step.parts), "torn part")
         yield f"move what is left of {parts} of {step.store} aside"
     elif isinstance(step, ChangeOwner):
-        yield f"give {step.path}{' and its content' if step.is_tree else ''} to user {step.user}"
+        content = " and its content" if step.is_tree else ""
+        yield f"give {step.path}{content} to user {step.user}"
     elif isinstance(step, CopyFiles):
         copies_everything = step.members in {(), (".",)}
         members = "" if copies_everything else f"{', '.join(step.members)} in "
@@ -382,6 +402,7 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     """
     steps = _decode_steps(procedure_step["steps"])
     if all(isinstance(step, Wait) for step in steps):
+        # nothing changes, so the journal needs no state for an undo
         for step in steps:
             await execute_step(step, {}, action_io)
         return "the servers repaired it by themselves"
@@ -391,6 +412,8 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     step_io = cast("StepIO", action_io)
     cluster = step_io.cluster
     await require_feasible(steps, action_io, cluster)
+
+    # write to the journal all that an undo needs
     markers = await plan_markers(steps, action_io)
     replaced = await paths_to_replace(steps, files_of_steps, action_io)
     nodes = split_names(procedure_step["nodes"])
@@ -402,18 +425,21 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     # A repeatable procedure is the rebuild of one node. It waits only for that node to be healthy, because another may
     # need a repair too. Other procedures wait for the whole cluster.
     awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
+    # ``turn`` tracks the nodes that the steps have stopped and started, for the handling of a failure
     turn = Turn()
-    marking_index = {marker: first_change(steps, cluster.node(marker.node)) for marker in markers}
-    completing_index = {marker: last_change(steps, marker.node) for marker in markers}
+    # a marker file keeps a node from being started while it gets a copy of a store; these are by the index of a step
+    markers_to_write = by_key((first_change_index(steps, cluster.node(marker.node)), marker) for marker in markers)
+    markers_to_remove = by_key((last_change_index(steps, marker.node), marker) for marker in markers)
     try:
         for index, (step, files) in enumerate(zip(steps, files_of_steps, strict=True)):
-            await write_markers((marker for marker in markers if marking_index[marker] == index), action_io)
+            await write_markers(markers_to_write.get(index, ()), action_io)
             turn.begin(step)
             await execute_step(step, files, action_io, awaited_node)
-            await remove_markers((marker for marker in markers if completing_index[marker] == index), action_io)
+            await remove_markers(markers_to_remove.get(index, ()), action_io)
             turn.end(step)
     except DoctorError as error:
-        if turn.has_started and not _can_go_back(turn, error, procedure_step, step_io, cluster):
+        must_keep_new_files = turn.has_started and not _can_go_back(turn, error, procedure_step, step_io, cluster)
+        if must_keep_new_files:
             message = f"{error}. {doctor_command('fix undo', action_io.mark)} restores all files"
         elif turn.stopped and _moves_torn_parts(steps):
             message = f"{error}. {_explain_stopped(turn.stopped)}"
@@ -424,20 +450,27 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
 
 
 def _can_go_back(turn: Turn, error: DoctorError, step: Step, step_io: StepIO, before: Cluster) -> bool:
-    """Tell whether the nodes of a failed turn may get their former files, although a start was attempted.
+    """Tell whether a failed procedure may restore the files of its last stopped nodes, although it has tried a start.
 
-    None of them may have come up. They must have run ``before``, and be able to run with those files again.
+    ``turn`` has these nodes. None of them may have come up with its new files. They must have run ``before`` the
+    procedure, and be able to run with their former files again.
     """
-    if not turn.stopped or not turn.is_independent or _moves_torn_parts(_decode_steps(step["steps"])):
-        return False
-    refused = [turn.starting] if isinstance(error, GateRefused) and turn.starting in turn.stopped else []
-    launched = [name for name in turn.started if name not in refused]
-    # a majority can have acknowledged writes before it failed
-    if len(launched) >= before.majority or not all(map(step_io.has_failed_to_start, launched)):
+    if not turn.stopped or not turn.is_independent:
+        return False  # no node is left to restore, or one has already run with new files in an earlier turn
+    if _moves_torn_parts(_decode_steps(step["steps"])):
+        return False  # the damaged parts of a store never come back
+    # a start that the gate has refused has launched no process
+    was_start_refused = isinstance(error, GateRefused) and turn.starting in turn.stopped
+    refused_nodes = [turn.starting] if was_start_refused else []
+    launched_nodes = [name for name in turn.started if name not in refused_nodes]
+    if len(launched_nodes) >= before.majority:
+        return False  # a majority can have acknowledged writes before it failed
+    if not all(step_io.has_failed_to_start(name) for name in launched_nodes):
         return False
     if not turn.started:
-        return True
-    return all(name not in _endangered(step) and could_restart(before, node_of(before, name)) for name in turn.nodes)
+        return True  # only earlier turns have started nodes
+    endangered = _endangered_nodes(step)
+    return all(name not in endangered and could_restart(before, node_of(before, name)) for name in turn.nodes)
 
 
 async def _roll_back(
@@ -449,34 +482,40 @@ async def _roll_back(
     turn: Turn,
     markers: Sequence[Marker],
 ) -> str:
-    """Restore the files of a failed procedure, except on the nodes of finished turns. Return the message for it.
+    """Restore the ``replaced`` paths after a procedure has failed with ``error``, and return the message for the user.
 
-    Its nodes that were running before it start again, unless that loses data.
+    A procedure can stop and start its nodes in several turns. The nodes of finished turns keep their new files, and
+    only those of the last ``turn`` are restored. Nodes that ran before the procedure start again, unless that loses
+    data.
     """
-    if turn.finished:
+    has_finished_turns = bool(turn.finished)
+    if has_finished_turns:
         replaced = [entry for entry in replaced if entry.node in turn.nodes]
         markers = [marker for marker in markers if marker.node in turn.nodes]
-    if not (replaced or turn.stopped):
-        return str(error)
-    nodes = _without_undisturbed(split_names(step["nodes"]), step)
-    running = _without_undisturbed(split_names(step["running"]), step)
-    # after a refusal, the gate forbids further stops
-    if turn.finished or isinstance(error, GateRefused):
-        nodes = list(turn.stopped)
-        running = [name for name in running if name in turn.stopped]
-    endangered = [name for name in running if name in _endangered(step)]
-    await _restore(replaced, markers, action_io, stop=nodes, start=[name for name in running if name not in endangered])
-    results = [str(error)]
-    if replaced:
-        results.append(
-            f"the files of {join_names(turn.nodes)} were restored" if turn.finished else "all files were restored"
-        )
+    if not replaced and not turn.stopped:
+        return str(error)  # nothing was changed
+
+    nodes_to_stop = _without_undisturbed(split_names(step["nodes"]), step)
+    formerly_running = _without_undisturbed(split_names(step["running"]), step)
+    # stop no further node if others have finished, or if the gate has refused a stop
+    if has_finished_turns or isinstance(error, GateRefused):
+        nodes_to_stop = list(turn.stopped)
+        formerly_running = [name for name in formerly_running if name in turn.stopped]
+    endangered = [name for name in formerly_running if name in _endangered_nodes(step)]
+    nodes_to_start = [name for name in formerly_running if name not in endangered]
+    await _restore_files(replaced, markers, action_io, stop=nodes_to_stop, start=nodes_to_start)
+
+    messages = [str(error)]
+    if replaced and has_finished_turns:
+        messages.append(f"the files of {join_names(turn.nodes)} were restored")
+    elif replaced:
+        messages.append("all files were restored")
     if endangered:
-        results.append(_explain_endangered(endangered))
-    return "; ".join(results)
+        messages.append(_explain_endangered(endangered))
+    return "; ".join(messages)
 
 
-async def _restore(
+async def _restore_files(
     replaced: Sequence[Replaced],
     markers: Sequence[Marker],
     action_io: ActionIO,
@@ -484,16 +523,22 @@ async def _restore(
     stop: Sequence[str],
     start: Sequence[str],
 ) -> None:
-    """Stop nodes, restore the replaced paths, and start nodes. Those whose store changes are marked meanwhile."""
+    """Stop the nodes in ``stop``, restore the ``replaced`` paths, and start the nodes in ``start``.
+
+    Meanwhile, the ``markers`` of an unfinished copy keep other commands from starting the nodes whose stores change. A
+    marker that an earlier copy has left stays, and its node is not started.
+    """
     await restore_paths((), action_io, stop=stop, start=())
     for marker in markers:
         # a full disk may be the cause of the rollback, and must not prevent it
         with suppress(NodeFailed):
             await write_markers((marker,), action_io)
     await restore_paths(replaced, action_io, stop=(), start=())
-    await remove_markers((marker for marker in markers if not marker.is_inherited), action_io)
-    still_marked = {marker.node for marker in markers if marker.is_inherited}
-    await restore_paths((), action_io, stop=(), start=[name for name in start if name not in still_marked])
+    own_markers = [marker for marker in markers if not marker.is_inherited]
+    await remove_markers(own_markers, action_io)
+    nodes_with_marker = {marker.node for marker in markers if marker.is_inherited}
+    startable_nodes = [name for name in start if name not in nodes_with_marker]
+    await restore_paths((), action_io, stop=(), start=startable_nodes)
 
 
 def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) -> str:
@@ -506,7 +551,7 @@ def _describe_result(steps: Sequence[Executable], replaced: Sequence[Replaced]) 
 
 
 def _effect_of(step: Executable) -> str:  # noqa: C901 - one case for each type
-    """Return the words for an executed step that precede the name of its node; empty for a minor step."""
+    """Return the text for an executed step that precedes its node's name in the result; empty for a minor step."""
     match step:
         case Stop():
             return "stopped"
@@ -515,15 +560,15 @@ def _effect_of(step: Executable) -> str:  # noqa: C901 - one case for each type
         case Restart():
             return "restarted"
         case MoveAside():
-            return f"moved {_name_of(step.path)} aside on"
+            return f"moved {_short_name_of(step.path)} aside on"
         case Move():
-            return f"moved {_name_of(step.path)} on"
+            return f"moved {_short_name_of(step.path)} on"
         case MoveTorn():
             return "moved the torn parts of the store aside on"
         case ChangeOwner():
-            return f"set the owner of {_name_of(step.path)} on"
+            return f"set the owner of {_short_name_of(step.path)} on"
         case CopyFiles():
-            content = _name_of(marked_path(step.path)) if step.members in {(), (".",)} else "directories"
+            content = _short_name_of(path_as_text(step.path)) if step.members in {(), (".",)} else "directories"
             return f"copied {content} on" if step.node == step.to else f"copied {content} from {step.node} to"
         case CopyConfiguration():
             return f"copied the configuration from {step.source} to"
@@ -535,8 +580,8 @@ def _effect_of(step: Executable) -> str:  # noqa: C901 - one case for each type
             return ""
 
 
-def _name_of(path: str) -> str:
-    """Return a short name for a path. Those of which a procedure can have thousands share one."""
+def _short_name_of(path: str) -> str:
+    """Return a path's name for a message. Store files and JWTs, which can be thousands, get a collective name."""
     if _IN_STORE.search(path):
         return "parts of the store"
     return "account JWTs" if path.endswith(".jwt") else posixpath.basename(path)
@@ -557,21 +602,27 @@ async def _record_owners(step: ChangeOwner, action_io: ActionIO) -> FormerOwners
 
 
 def left_stopped_by_undo(step: Step, before: Mapping[str, Any]) -> list[str]:
-    """Return the nodes that are stopped after the undo of a procedure, by its journal record ``before``."""
+    """Return the nodes that are stopped after the undo of a procedure. ``before`` is the state in its journal entry.
+
+    These are the nodes that did not run before it, and those that would lose data by a start with their former files.
+    After the repair of a torn store, they are all of its nodes.
+    """
     if not before["replaced"]:
-        # nodes that were down with their former owners cannot run with them
-        return list(before["nodes"]) if before.get("owners") and not before["running"] else []
+        # nodes that were down with the former owners of their files cannot run with these again
+        was_down_for_owners = before.get("owners") and not before["running"]
+        return list(before["nodes"]) if was_down_for_owners else []
     stopping = _without_undisturbed(before["nodes"], step)
     if _moves_torn_parts(_decode_steps(step["steps"])):
         return stopping
-    return [name for name in stopping if name not in before["running"] or name in _endangered(step)]
+    return [name for name in stopping if name not in before["running"] or name in _endangered_nodes(step)]
 
 
 def _require_quorum_afterwards(left_stopped: Sequence[str], cluster: Cluster) -> None:
     """Raise ``RepairRefused`` if the cluster has a quorum, and an undo would end it."""
     running = {node.name for node in cluster.nodes if node.is_up}
     stopping = sorted(running.intersection(left_stopped))
-    if stopping and len(running) - len(stopping) < cluster.majority and Gate(cluster).has_quorum:
+    leaves_minority = len(running) - len(stopping) < cluster.majority
+    if stopping and leaves_minority and Gate(cluster).has_quorum:
         raise RepairRefused(
             f"{join_names(stopping)} could not run with the former files, so the cluster would lose its quorum. "
             f"Nothing was changed. If a fault is left, {doctor_command('run')} shows its repair"
@@ -598,28 +649,30 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     await require_reachable(nodes, action_io)
     action_io.began(before)
     markers = msgspec.convert(before.get("markers", ()), type=tuple[Marker, ...])
-    results = []
+    messages = []
     if replaced:
         stopping = _without_undisturbed(nodes, step)
-        endangered = [name for name in _endangered(step) if name in stopping]
+        endangered = [name for name in _endangered_nodes(step) if name in stopping]
         starting = [name for name in stopping if name not in left_stopped]
-        await _restore(replaced, markers, action_io, stop=stopping, start=starting)
-        results.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
+        await _restore_files(replaced, markers, action_io, stop=stopping, start=starting)
+        messages.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
         if endangered and not had_torn_store:
-            results.append(_explain_endangered(endangered))
+            messages.append(_explain_endangered(endangered))
     else:
+        # no path to restore: only stop the nodes that cannot run with the former owners
         await restore_paths((), action_io, stop=left_stopped, start=())
+
     for directory in reversed(owners):
         node = action_io.node(directory.node)
-        listing = await action_io.read(directory.kept)
-        await restore_owners(node, directory.path, listing or b"")
+        owner_listing = await action_io.read(directory.kept)
+        await restore_owners(node, directory.path, owner_listing or b"")
     if owners:
-        results.append(f"restored the former owners on {', '.join(nodes)}")
+        messages.append(f"restored the former owners on {', '.join(nodes)}")
     if had_torn_store:
-        results.append("the torn parts of the store stay aside, because a server could lead with them")
+        messages.append("the torn parts of the store stay aside, because a server could lead with them")
         if replaced:
-            results.append(_explain_stopped(nodes))
-    return "; ".join(results)
+            messages.append(_explain_stopped(nodes))
+    return "; ".join(messages)
 
 
 procedure = Action(

@@ -18,7 +18,12 @@ from symphony_doctor.repairs.actions._streams import find_stream, stream_info, s
 
 
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan the ``request`` of a remedy for a stream, or for its ``consumer``. ``values`` are new settings, as JSON."""
+    """Plan one JetStream request that a remedy names in its parameter ``request``, for a stream or its ``consumer``.
+
+    The parameter ``values`` has the new settings as JSON. The user must confirm a destructive request with the name
+    of the
+    consumer or the stream.
+    """
     stream = find_stream(parameters, cluster, "request", "values", "risk")
     if isinstance(stream, Refusal):
         return stream

@@ -19,6 +19,7 @@ from symphony_doctor.model.jetstream import Replica, Stream
 from symphony_doctor.model.raft import peer_id
 from symphony_doctor.model.retention import setting
 from symphony_doctor.model.scaling_mark import mark_in, mark_of
+from symphony_doctor.model.words import plural
 from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN, SETTLE_SECONDS, client_of, running_nodes
 from symphony_doctor.repairs.actions._streams import find_stream, stream_info, stream_step
 from symphony_doctor.safety.gate import NODE_DOWN
@@ -135,44 +136,46 @@ async def _undo_replicas(step: Step, before: Mapping[str, Any], action_io: Actio
 async def _scale(action_io: ActionIO, info: StreamInfo, wanted: int, only_on: str = "") -> str:
     """Write a stream's configuration to the journal, and scale it to ``wanted`` replicas.
 
-    With ``only_on``, the copy on that server replaces all others.
+    With ``only_on``, the replica on that server replaces all others.
     """
     name = info.name
     action_io.began({"config": info.config})
     await scaling.scale(client_of(action_io), name, wanted, only_on=only_on, info=info)
-    return f"{name} has {wanted} replica{'s' if wanted != 1 else ''}"
+    return f"{name} has {plural(wanted, 'replica')}"
 
 
 def _plan_finish(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
-    """Plan to finish an interrupted scaling. A mark in the metadata of the stream has its goal."""
+    """Plan to finish an interrupted scaling, whose goal the doctor has noted in the metadata of the stream."""
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
         return stream
-    mark = mark_in(stream.config)
-    if mark is None:
+    scaling_note = mark_in(stream.config)
+    if scaling_note is None:
         return Refusal(f"no scaling of stream {stream.name} is unfinished. {DIAGNOSE_AGAIN}")
     if refusal := _refusal_while_down(stream, cluster):
         return refusal
     step = stream_step("stream.finish-scaling", stream, cluster, f"Finish the scaling of stream {stream.name}")
     # ``is_held``: the scaling has switched an interest stream to limits retention for its duration
-    restored = "retention: limits -> interest; " if mark.is_held else ""
+    retention_change = "retention: limits -> interest; " if scaling_note.is_held else ""
     return (
         replace(
             step,
-            parameters=(*step.parameters, ("replicas", str(mark.replicas))),
-            changes=(f"num_replicas: {mark.replicas}; {restored}the mark is removed from its metadata",),
+            parameters=(*step.parameters, ("replicas", str(scaling_note.replicas))),
+            changes=(
+                f"num_replicas: {scaling_note.replicas}; {retention_change}the mark is removed from its metadata",
+            ),
             access=Access(stream.account, scaling.subjects(stream.name)),
         ),
     )
 
 
 async def _apply_finish(step: Step, action_io: ActionIO) -> str:
-    """Finish an interrupted scaling, if the mark in the metadata of the stream still has the planned goal."""
+    """Finish an interrupted scaling, if the note in the metadata of the stream still has the planned goal."""
     info = await stream_info(step, action_io)
-    mark = mark_of(info.config)
-    if mark is None or mark.replicas != int(step["replicas"]):
+    scaling_note = mark_of(info.config)
+    if scaling_note is None or scaling_note.replicas != int(step["replicas"]):
         raise RepairRefused("the cluster changed since the plan: another doctor has scaled the stream")
-    return await _scale(action_io, info, mark.replicas)
+    return await _scale(action_io, info, scaling_note.replicas)
 
 
 def _plan_resubmit(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -231,7 +234,8 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     account = cluster.account(stream.account)
     # an account with tiered limits has storage only for the replica counts that have a tier
     tiers = account.token.tiers if account is not None else ()
-    if tiers and all(tier.replicas > 1 for tier in tiers):
+    lacks_tier_r1 = bool(tiers) and all(tier.replicas > 1 for tier in tiers)
+    if lacks_tier_r1:
         return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
 
     present_leader = "its leader"
@@ -305,13 +309,14 @@ def _plan_leader(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         in_sync = {replica.name for replica in state.replicas if _can_lead(replica)}
         if new_leader not in in_sync:
             return Refusal(f"{new_leader} has no replica of {stream.name} that is in sync. Wait until it has caught up")
+    old_leader = state.leader if state else "unknown"
     step = stream_step("stream.move-leader", stream, cluster, f"Make {new_leader} the leader of {stream.name}")
     subjects = (f"$JS.API.STREAM.INFO.{stream.name}", f"$JS.API.STREAM.LEADER.STEPDOWN.{stream.name}")
     return (
         replace(
             step,
             parameters=(*step.parameters, ("leader", new_leader)),
-            changes=(f"leader: {state.leader if state else 'unknown'} -> {new_leader}",),
+            changes=(f"leader: {old_leader} -> {new_leader}",),
             access=Access(stream.account, subjects),
             waits=True,
         ),
