@@ -28,7 +28,11 @@ def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
 
     A deletion does not count if the account has a newer JWT, or if the deleted JWT has expired anyway. Neither does it
     count if all nodes show it: the JWT was then pushed again on purpose.
+
+    A sign of a deletion is a JWT that a server lists as deleted in ACCOUNTZ, or a file ACCOUNT.jwt.deleted. A node has
+    missed the deletion if it still has the JWT and no such sign.
     """
+    # by account: the newest deleted JWT, and where each node shows the deletion
     deleted_tokens: dict[str, Token] = {}
     signs_by_account: dict[str, dict[str, str]] = {}
     for node in cluster.nodes:

@@ -144,6 +144,7 @@ def _check_file(
     config = evidence.value
     if not isinstance(config, NatsConfig):
         return  # symphony.config only needs to be parsed
+    # this is the first rule that nats-server checks at its start, and that the file breaks
     if problem := first_problem(node, config):
         yield _invalid_setting_finding(cluster, node, problem)
     elif node.is_down and (absent_files := missing_certificates(node)):
@@ -212,8 +213,10 @@ def _no_files_finding(cluster: Cluster, node: Node, source: str) -> Finding:
     return replace(
         nats_finding,
         title=f"{node.name} has neither symphony.config nor nats.config",
+        # the detail warns that the setup wizard appears, and would create a second identity
         detail=f"{_WIZARD}. {_NO_WIZARD}",
         evidence=(*symphony_finding.evidence, *nats_finding.evidence),
+        # `join --replace` comes first, if the node can take the place of a lost peer
         remedies=(*replace_machines(cluster), copy_files),
     )
 
@@ -240,6 +243,9 @@ def _correct_file_remedy(node: Node, name: str, where: str, why: str, lacks: str
     """Return the most specific remedy for the error ``why`` in a file.
 
     That is to change the encoding, or else to correct the line that ``where`` names, or else to inspect the file.
+
+    ``name`` is the file's name, and ``where`` is ``PATH`` or ``PATH:LINE:COLUMN``. ``lacks`` lists the settings that
+    only the other nodes have, and can be empty.
     """
     if (encoding_error := _ENCODING_ERROR.match(why)) is not None:
         return _encoding_remedy(node, name, path_argument(encoding_error["path"]), encoding_error["wide"])
@@ -249,6 +255,7 @@ def _correct_file_remedy(node: Node, name: str, where: str, why: str, lacks: str
         return _inspect_file_remedy(node, name, path)
     line = position.group().split(":")[1]
     change = f"check line {line}, restore {lacks} as on the other nodes" if lacks else f"correct line {line}"
+    # the error can be in an included file; the change has no key, only a line
     return edit(_file_to_edit(name, path), (node.name,), change, setting=SettingChange("", line=int(line)))
 
 
@@ -314,10 +321,12 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
         is_on_in_file = block is not None and block.enabled
         is_only_on_command_line = block is None and effective.option_for(node, "jetstream.enabled")
         server_contradicts_file = is_on_in_file and node.is_up
+        # a reload can turn JetStream off if only an option of the command line has enabled it
         if is_only_on_command_line and effective.was_reloaded(node):
             yield _off_after_reload_finding(node, enabled.where)
         elif server_contradicts_file and is_written_since_start(cluster, node, "nats.config"):
             yield _enabled_after_start_finding(node, enabled.where)
+        # the server has started with JetStream in its file, so it has turned it off by itself
         elif server_contradicts_file:
             yield _disabled_by_server_finding(node, enabled.where)
         else:
@@ -512,6 +521,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` shows no CF011.
     """
+    # this covers symphony.config; the rest is about nats.config
     yield from symphony_not_loaded(cluster)
     changed_file_findings: list[Finding] = []
     for node in cluster.nodes:
@@ -521,11 +531,13 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         if file_state is effective.FileState.LOADED:
             continue
         has_file_changed = file_state is effective.FileState.CHANGED
+        # these are the settings whose value in the file is not in use yet
         pending_settings = effective.pending_settings(node)
         evidence = (*_digest_evidence(node), *(_setting_evidence(node, setting) for setting in pending_settings))
         if refusal := _refused_reload(node):
             finding = _refused_reload_finding(cluster, node, refusal, evidence)
             yield _with_pending_settings(finding, pending_settings)
+        # the file has lost the key with which the store is encrypted; the first evidence is the changed digest
         elif has_file_changed and lacks_store_key(node):
             yield _lost_store_key_finding(node.name, evidence[0])
         elif has_file_changed or pending_settings:
@@ -534,6 +546,7 @@ def config_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
         elif not evidence:
             # nothing could be compared
             yield from gaps_in(node.name, node.nats_config, node.server, node.log)
+    # pods that get the file from one Kubernetes object share one finding
     yield from _merge_findings_of_shared_file(cluster, changed_file_findings)
 
 
@@ -545,6 +558,7 @@ def _merge_findings_of_shared_file(cluster: Cluster, findings: list[Finding]) ->
     """
     by_origin_and_detail: dict[tuple[ObjectKey, str], list[Finding]] = {}
     for finding in findings:
+        # the origin is the Secret or ConfigMap from which the pod gets the file
         origin = origin_of(node_of(cluster, finding.nodes[0]), "nats.config")
         if origin is None or len(finding.remedies) > 1:
             yield finding
@@ -602,6 +616,9 @@ def _changed_file_finding(cluster: Cluster, node: Node, evidence: tuple[Evidence
     """Return the finding for a nats.config that has changed since the server loaded it.
 
     If the edit turns TLS of the routes on or off, the remedy is first to read the files of the unread nodes.
+
+    Routes work only if all nodes agree on TLS, so the other files decide whether the edit may be loaded. Otherwise, or
+    if no node is unread, the operator can load the file or revert the edit.
     """
     cluster_block = node.nats_config.get().cluster
     running_tls = node.route_tls
@@ -643,7 +660,11 @@ def _was_corrected_since(node: Node, refused: LogEvent) -> bool:
 def _refused_reload_finding(
     cluster: Cluster, node: Node, refusal: LogEvent, evidence: tuple[EvidenceEntry, ...]
 ) -> Finding:
-    """Return the finding for a reload that the server refused. The remedy depends on the reason in its log."""
+    """Return the finding for a reload that the server refused. The remedy depends on the reason in its log.
+
+    If the setting cannot change in a running server, the operator can restart or revert the edit. For any other reason,
+    the file must be corrected; if it was corrected since the refusal, a restart loads it.
+    """
     reason = refusal.about
     is_corrected = _was_corrected_since(node, refusal)
     needs_start_to_load = _NEEDS_START in reason

@@ -65,8 +65,10 @@ def config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
+    # a node whose file is unknown, or whose pod terminates, yields a gap and is left out
     configs = yield from require_staying(cluster, lambda node: node.symphony_config)
     settings = {name: _without_empty_groups(config.value.settings) for name, config in configs.items()}
+    # secrets are stored as keyed fingerprints, and are blanked out unless all nodes have used the same key
     fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
     settings = yield from comparable_secrets(settings, fingerprints)
     file_paths = {name: config.where for name, config in configs.items()}
@@ -150,8 +152,10 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `symphony-doctor run` with all nodes' directories.
     """
+    # a node whose file is unknown, or whose pod terminates, yields a gap and is left out
     configs = yield from require_staying(cluster, lambda node: node.nats_config)
     settings = {name: tuple(map(_comparable, config.value.settings)) for name, config in configs.items()}
+    # secrets are stored as keyed fingerprints, and are blanked out unless all nodes have used the same key
     fingerprints = {name: config.value.fingerprints for name, config in configs.items()}
     settings = yield from comparable_secrets(settings, fingerprints)
 
@@ -171,6 +175,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     lacks_some_files = len(configs) < len(cluster.nodes)
     if lacks_some_files:
+        # compare the remaining settings by what the running servers report
         compared_paths = frozenset(setting.path for setting in chain.from_iterable(settings.values()))
         yield from _running_drift(cluster, compared_paths)
 
@@ -193,6 +198,7 @@ def _running_drift(cluster: Cluster, compared_paths: frozenset[tuple[str, ...]])
             running_settings[node.name] = tuple(Setting((key,), shown, node.server.where) for key, shown in reported)
     for difference in differences(running_settings, ignore=lambda path: path in compared_paths):
         key = difference.key
+        # ``model`` names a node with the value that the others should get, and ``odd`` the nodes that differ from it
         has_usual_value = bool(difference.model)
         if has_usual_value:
             description = f"set {key} to {difference.usual}"
@@ -201,7 +207,7 @@ def _running_drift(cluster: Cluster, compared_paths: frozenset[tuple[str, ...]])
             description = f"set {key} to one value on all nodes"
             change = SettingChange(key)
         remedy = edit("nats.config", difference.odd, description, setting=change)
-        yield _difference_finding(cluster, "nats.config", difference, {}, remedy)
+        yield _difference_finding(cluster, "nats.config", difference, file_paths={}, remedy=remedy)
 
 
 _STORE_KEY = ("jetstream", "key")
@@ -229,6 +235,8 @@ def _file_difference_finding(
     ``by_majority`` takes the value of most nodes for the right one, and the usual remedy copies that value. The
     exceptions protect seeds and other keys from being lost, and leave deliberate changes to the operator.
     """
+    # The model is the node to copy from. A minority becomes the model if it has the stronger TLS, the only value that
+    # later edits have not removed, or the only valid seed or JWT.
     difference = with_true_model(cluster, file, by_majority)
     if unread_nodes := _nodes_with_key_of_unknown_identity(cluster, difference, settings):
         remedy = Remedy(
@@ -243,13 +251,16 @@ def _file_difference_finding(
         # most nodes may have removed the setting on purpose, so the operator must confirm an automatic repair
         remedy = replace(remedy, is_choice=remedy.action is not None)
         finding = _difference_finding(cluster, file, difference, file_paths, remedy)
+        # keep this remedy, also where the finding has replaced it with the advice to read further nodes
         return replace(finding, remedies=(remedy,))
     if is_misspelt(difference, settings):
         # the key with the right name is a finding too, and one plan repairs both
         return _difference_finding(cluster, file, difference, file_paths, replace(remedy, is_choice=False))
+    # a seed, a JWT or the salt that the other nodes lack can be the only copy
     if _removes_key(cluster, remedy, settings):
         remedy = Remedy(f"Find out why only {listing(difference.odd)} has {difference.key}, and do not remove it", ())
     finding = _difference_finding(cluster, file, difference, file_paths, remedy)
+    # if the value may have been changed on purpose, the operator can also copy it to the other nodes
     return with_directions(cluster, file, finding, difference, settings)
 
 
@@ -290,6 +301,8 @@ def _difference_finding(
 
     ``file_paths`` has the path of the file on each node. It is empty if the values come from the running servers. If
     unread nodes could turn the majority, advice to read them replaces the ``remedy``.
+
+    ``difference.odd`` names the nodes that differ from the ``usual`` value, which most nodes have.
     """
     if file == "symphony.config":
         compared_kind = Kind.SYMPHONY_CONFIG
@@ -315,13 +328,18 @@ def _align_remedy(file: str, difference: Difference, settings: Settings) -> Reme
 
     Usually, the deviating nodes get the value of the model node. The key of the store and the allowed origins are
     exceptions, because their majority value can do harm.
+
+    ``difference.odd`` names the deviating nodes. ``difference.model`` is the node to copy from, and ``None`` if no
+    value is known to be right.
     """
+    # this is the key with which JetStream encrypts the store
     if difference.path == _STORE_KEY:
         return _add_store_key_remedy(file, difference)
     if difference.path[:2] == _ORIGINS:
         # users whose address is removed can no longer connect
         key = ".".join(_ORIGINS)
         change = f"set {key} to one list that has every address that users open"
+        # ``values`` has all nodes, so all of them are edited
         return edit(file, difference.values, change, setting=SettingChange(key))
     if difference.model is None:
         return edit(file, difference.odd, f"choose the correct value of {difference.key} for all nodes")
@@ -346,14 +364,19 @@ def _follow_model_remedy(file: str, difference: Difference, model: str, settings
 
     A list, and a block that one side lacks, is copied or removed as a whole. A part of a block can be worse than none:
     with half of a tls block, no server starts.
+
+    ``difference.odd`` names the nodes to edit, and ``settings`` has the settings of each node. A path is a key with its
+    enclosing blocks, such as ``("cluster", "tls", "ca_file")``.
     """
     path = without_list_index(difference.path)
     model_paths = {setting.path for setting in settings[model]}
+    # this is the outermost block or key of the path that the model lacks; empty if the model has the setting
     if surplus_path := first_lacking(path, model_paths):
         key = ".".join(surplus_path)
         change = f"remove {key}" if surplus_path == path else f"remove the {key} block"
         return edit(file, difference.odd, change, setting=SettingChange(key, "unset"))
     if file == "nats.config":
+        # if the nodes to edit lack an enclosing block, copy all of that block
         path = _outermost_lacking_path(path, difference.odd, settings)
     key = ".".join(path)
     is_list_or_block = path != difference.path
@@ -362,6 +385,7 @@ def _follow_model_remedy(file: str, difference: Difference, model: str, settings
         difference.odd,
         f"set {key} to the value of {model}",
         setting=SettingChange(key, "copy", model),
+        # `fix --yes` does not copy TLS settings, lists or blocks unless the operator selects the finding
         is_choice="tls" in path or is_list_or_block,
     )
 

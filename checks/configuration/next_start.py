@@ -88,6 +88,7 @@ def _separation_finding(cluster: Cluster, node: Node, changed: tuple[SeparatingS
     A changed identity is critical, because the node would delete its streams.
     """
     keys = [setting.key for setting in changed]
+    # the identity is the operator and the system account; they share one remedy
     is_identity = keys[0] in _IDENTITY
     return node_finding(
         title=f"{node.name} will leave the cluster at its next start: {listing(keys)} "
@@ -100,6 +101,7 @@ def _separation_finding(cluster: Cluster, node: Node, changed: tuple[SeparatingS
             for setting in changed
         ),
         remedies=_restore_remedy(cluster, node, changed[0]),
+        # ``None`` keeps the severity of the check, an error
         severity=Severity.CRITICAL if is_identity else None,
     )
 
@@ -116,17 +118,19 @@ def _restore_remedy(cluster: Cluster, node: Node, changed: SeparatingSetting) ->
     if not needs_other_file:
         return restore_setting(node, changed.key, changed.running)
     peers = [other for other in cluster.nodes if other is not node and isinstance(other.nats_config, Seen)]
+    # the server still runs with TLS, so the file has lost a tls block
     if changed.running == "TLS":
         # only a peer whose routes get their TLS from the same block has a block to copy
         peers = [peer for peer in peers if route_tls_key(peer) == changed.key]
         if not peers:
             return restore_in_file(node, "the tls block", "the former value")
+    # the model is the first peer whose own file has no such edit
     model = next((peer.name for peer in peers if not separating_settings(cluster, peer)), None)
     if changed.key in _IDENTITY:
         source_text = f"the values of {model}" if model else "the former values"
         return restore_in_file(node, "operator, system_account and resolver_preload", source_text)
     if not model:
-        return restore_in_file(node, changed.key, "the former value", None)
+        return restore_in_file(node, changed.key, "the former value", change=None)
     return restore_in_file(node, changed.key, f"the value of {model}", SettingChange(changed.key, "copy", model))
 
 

@@ -71,8 +71,11 @@ def setting_overridden(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SERVER)
     for node in cluster.nodes:
         for setting in effective.effective_settings(node).values():
+            # the value comes from outside nats.config, and a restart would bring it back
             if _outlasts_restart(cluster, node, setting):
+                # the override itself causes faults, for example by giving two servers one name
                 is_cause = _causes_faults(cluster, node, setting)
+                # ``differs`` compares the running value with that in nats.config
                 if setting.differs or is_cause:
                     yield _override_finding(cluster, node, setting, is_cause=is_cause)
 
@@ -86,13 +89,16 @@ def _outlasts_restart(cluster: Cluster, node: Node, setting: effective.Effective
     if setting.option is not None:
         # an option of the command line stays, unless the unit lacks it or must be corrected anyway
         return unit is None or (setting.option in unit.declared.overrides and not unit_faults(cluster, node))
+    # the unit was edited since the start, or the server was started by hand, so the next start may drop the value
     next_start_differs = unit is not None and (unit.is_edited or unit.outside_process is not None)
     if next_start_differs:
         return False
     comes_from_start_command = setting.origin is effective.Origin.START
+    # these are the names of the server and of the cluster
     if setting.key in _NAMES:
         return comes_from_start_command
-    # the server spells routes in its own way, and the checks of identities compare the rest
+    # Routes do not count, because the server spells them in its own way. Neither do the operator, the system account
+    # and TLS on the routes, which the checks of identities compare.
     if setting.key in {*effective.MEMBERSHIP, effective.ROUTES}:
         return False
     # a copy of the node's directory can be outdated, so an unexplained difference counts only in the original
@@ -116,7 +122,8 @@ def _causes_faults(cluster: Cluster, node: Node, setting: effective.EffectiveSet
     if setting.key == effective.SERVER_NAME:
         if not peers_with_same_value:
             return False
-        # of the nodes that share the name, this must be the one that had another name before
+        # Of the nodes that share the name, this must be the one that had another name before. It is if its nats.config
+        # still has that former name, or if the stores, logs and routes single it out.
         if setting.written is not None and setting.written.value == former_name(cluster, node.name):
             return True
         return renamed_nodes(cluster, setting.value, (node.name, *peers_with_same_value)) == [node.name]
@@ -143,6 +150,7 @@ def _override_finding(cluster: Cluster, node: Node, setting: effective.Effective
         subject=Subject("setting", f"{node.name}/{setting.key}"),
         evidence=EvidenceEntry(node.name, where, f"{setting.key} {written}", running),
         remedies=_end_override_remedy(cluster, node, setting, texts.task, is_cause=is_cause),
+        # ``None`` keeps the severity of the check, a warning
         severity=None if is_unusual and unit_start(node) is None else Severity.INFO,
     )
     return replace(finding, explains=(setting.key,)) if is_cause else finding
@@ -186,6 +194,7 @@ def _end_override_remedy(
     if setting.key in _NAMES and not is_cause:
         title = f"Keep the name in use: set {setting.key} to {setting.value} in nats.config on {node.name}"
         return replace(restore_setting(node, setting.key, setting.value), title=title, is_choice=True)
+    # the steps of this restart become the follow-ups of the operator's task
     afterwards = _restart_with_right_value(cluster, node, setting)
     return Remedy(
         task,

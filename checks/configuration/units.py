@@ -94,10 +94,12 @@ def _wrong_unit_finding(node: Node, start: UnitStart, faults: tuple[UnitFault, .
             for fault in faults
         ),
         remedies=_correct_unit_remedy(node, start, faults),
+        # ``None`` keeps the severity of the check, an error
         severity=None if blocks_start else Severity.WARNING,
     )
     if not blocks_start:
         return finding
+    # a wrong WorkingDirectory also explains a shared store, and a wrong User explains data of another owner
     further_symptoms = (_OF_DIRECTIVE[fault.directive] for fault in faults if fault.directive in _OF_DIRECTIVE)
     return replace(finding, explains=(*_OF_WRONG_UNIT, *further_symptoms))
 
@@ -156,6 +158,7 @@ def unit_not_used(cluster: Cluster) -> Iterator[Finding]:
             evidence=EvidenceEntry(node.name, start.files[0], "a server that this unit has started", detail),
             remedies=_start_by_unit_remedy(node),
         )
+        # the findings that a start by the unit ends, including data of another owner, follow from this one
         yield replace(finding, explains=(*_OF_WRONG_START, _OF_DIRECTIVE["User"]))
 
 
@@ -163,6 +166,9 @@ def _leftovers_of_former_unit(start: UnitStart) -> Iterator[str]:
     """Yield a phrase for each user, file, option or variable that a server has from a former version of its unit.
 
     Yield nothing if the server does not run, or if the unit was not edited since the server started.
+
+    ``start`` compares the command that the unit declares with that of the running process. An override is an option of
+    the command line that replaces a setting of nats.config.
     """
     running = start.running
     unit = start.declared

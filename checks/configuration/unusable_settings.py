@@ -67,9 +67,11 @@ def setting_unusable(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.NATS_CONFIG, Kind.SYMPHONY_CONFIG)
     for node in cluster.nodes:
+        # only the intact files of the other nodes can show what this one lacks
         peer_configs = [config for _, config in nats_models(cluster, node)]
         if isinstance(node.nats_config, Seen):
             yield from _check_nats_config(node, node.nats_config.value, peer_configs)
+        # this is network.uiport if it is below 1024, unlike on the peers, and is not known to work
         if (port := reserved_ui_port(cluster, node)) is not None:
             yield _cannot_listen_finding(node, "symphony.config", port)
 
@@ -79,22 +81,23 @@ def _check_nats_config(node: Node, config: NatsConfig, peer_configs: list[NatsCo
 
     ``peer_configs`` are the intact files of the other nodes. They show which settings this cluster needs.
     """
-    has_model = bool(peer_configs)
-    report_lack = partial(_lacking_setting_finding, node, config, has_model=has_model)
+    has_intact_peer_file = bool(peer_configs)
+    report_lack = partial(_lacking_setting_finding, node, config, has_model=has_intact_peer_file)
     # a block that the doctor cannot resolve may be there after all
     lacks_websocket = config.websocket is None and config.lacking("websocket") is None
     lacks_cluster_block = config.cluster is None and config.lacking("cluster") is None
-    peers_have_websocket = has_model and all(peer_config.websocket for peer_config in peer_configs)
+    peers_have_websocket = has_intact_peer_file and all(peer_config.websocket for peer_config in peer_configs)
     if lacks_websocket and peers_have_websocket:
         yield report_lack("websocket.port", "Browsers will be unable to use a node that starts with this file.")
-    if lacks_cluster_block and has_model:
+    if lacks_cluster_block and has_intact_peer_file:
         yield report_lack("cluster", "A node that starts with this file will run alone, and will not replicate.")
-    elif _lacks_route_port(config) and (has_model or node.is_down):
+    elif _lacks_route_port(config) and (has_intact_peer_file or node.is_down):
         yield report_lack("cluster.listen", "A node that starts with this file will have no port for routes.")
+    # these are the positions in the file of the addresses with a malformed host, or with a port below 1024
     unusable_places = unusable_listeners(node, config, peer_configs)
     for setting in config.settings:
         if setting.where in unusable_places:
-            yield _cannot_listen_finding(node, "nats.config", setting, has_model=has_model)
+            yield _cannot_listen_finding(node, "nats.config", setting, has_model=has_intact_peer_file)
         elif is_empty(setting) and setting.key in _CONSEQUENCE_OF_EMPTY_VALUE:
             yield report_lack(setting.key, _CONSEQUENCE_OF_EMPTY_VALUE[setting.key])
 

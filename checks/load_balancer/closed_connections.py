@@ -71,13 +71,16 @@ def lb_connections_cut(
 
     Verify: `nats server report connections` shows connections from that address with a longer uptime.
     """
+    # an origin is one client address; its ``nodes`` map each of its connections to the node that had it
     origins, servers, gaps = client_addresses(cluster)
     yield from gaps
     ping_interval = max(map(_ping_interval, servers.values()), default=0.0)
     # a cloud load balancer has several addresses, so equal limits are one finding
     cuts_by_limit: dict[tuple[Limit, int, bool], list[tuple[ClientAddress, Cut]]] = {}
     for origin in origins:
+        # a cut is a series of connections that one limit, such as an idle timeout, has ended after the same time
         cut = find_cut(origin.nodes, ping_interval, least_connections)
+        # a long limit ends connections rarely, so its last cut may be up to twice that limit ago
         if cut is not None and cluster.observed_at - cut.last_at <= max(recent_seconds, 2 * cut.seconds):
             cuts_by_limit.setdefault((cut.limit, round(cut.seconds), origin.is_websocket), []).append((origin, cut))
     for (limit, seconds, _), cuts in cuts_by_limit.items():
@@ -95,9 +98,13 @@ def _cut_finding(
     """Return the finding for connections from some addresses that one limit ends after about ``seconds``.
 
     The remedy raises the limit. Against an idle timeout, more frequent pings help too.
+
+    Each of the ``cuts`` is a client address with its connections that were ended. The third kind of limit is an idle
+    timeout that drops a connection without closing it.
     """
     first_origin, _ = cuts[0]
     hosts = listing((origin.host for origin, _ in cuts), 3)
+    # this address only serves to phrase the subject of the title, for all hosts together
     connections = ClientAddress(hosts, first_origin.is_websocket, {}).name
     pings = f"The nodes send a ping only every {ping_interval:g} s"
     if limit is Limit.IDLE:
@@ -127,6 +134,7 @@ def _cut_finding(
             EvidenceEntry(node, "CONNZ", "connections that stay open", f"{count} ended after about {seconds} s")
             for node, count in sorted(count_by_node.items())
         ),
+        # the command lists the closed connections
         remedies=(Remedy(change, (_CLOSED,)), *alternatives),
     )
 
@@ -183,11 +191,13 @@ def lb_connections_fail(
 
     Verify: `symphony-doctor run --url nats://HOST:PORT` with the address of the load balancer.
     """
+    # an origin is one client address, with its open and closed connections to all servers
     origins, servers, gaps = client_addresses(cluster)
     yield from gaps
     # a doctor on a node logs in on loopback, so its other connections look like those of a stranger
     node_hosts = _hosts_of_nodes(cluster)
     origins = [origin for origin in origins if origin.host not in node_hosts]
+    # from this time on, all servers remember their clients; infinity if the clients of one are unknown
     logins_known_since = _logins_known_since(servers, gaps)
     for ending in (Ending.TLS, Ending.NOT_NATS):
         of_clients: list[tuple[ClientAddress, list[ClientConnection]]] = []
@@ -197,6 +207,7 @@ def lb_connections_fail(
             if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
                 failures = of_health_checks if is_health_check(origin, failed) else of_clients
                 failures.append((origin, failed))
+        # failures of clients take precedence; health checks are reported only if they send data that is not NATS
         if of_clients and (isolated_nodes := _without_routes(cluster)):
             # the failing address may be that of such a node
             yield from (Gap(name, _NO_ADDRESS) for name in isolated_nodes)
@@ -243,12 +254,16 @@ def _failures(origin: ClientAddress, ending: Ending, logins_known_since: float) 
 
     A TCP health check fails the TLS handshake too, while the clients of its load balancer work. So failed handshakes
     count only if no client of that address was connected meanwhile, and only from ``logins_known_since`` on.
+
+    ``origin.nodes`` maps each connection of the address to the node that had it. For any other ``ending`` than TLS, a
+    failure counts if it came after the last login on the same node.
     """
     # the doctor fails some handshakes itself when it reads certificates, or tries TLS on a slow port
     if any(connection.is_doctor for connection in origin.nodes):
         return []
     connections = sorted(origin.nodes, key=lambda connection: connection.started_at)
     failed = [connection for connection in connections if connection.ending is ending]
+    # only a client that has logged in has named its program
     logins = [connection for connection in connections if connection.program]
     last_login_by_node = {origin.nodes[login]: login.started_at for login in logins}
     if ending is Ending.TLS and failed:

@@ -59,22 +59,25 @@ def lb_idle_timeout(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     gaps: list[Gap] = []
     is_forwarded = False
-    for service in _CONSEQUENCES:
+    for service in (Service.WEBSOCKET, Service.NATS):
         pools, pool_gaps = pools_of(cluster, service)
         gaps += pool_gaps
-        for placed, forwarding in forwardings(pools):
+        # a forwarding is a place that leads to a pool of servers, such as an nginx proxy_pass
+        for pool_in_file, forwarding in forwardings(pools):
             is_forwarded = True
             if isinstance(forwarding.timeouts, Missing):
                 gaps.append(Gap(None, forwarding.timeouts))
             elif service is Service.WEBSOCKET or forwarding.layer is Layer.TCP:  # LB004 reports NATS as HTTP
-                yield from _judge(cluster, service, placed, forwarding)
-    # it is enough that one of the two services is forwarded
+                yield from _check_shortest_timeout(cluster, service, pool_in_file, forwarding)
+    # report each gap once; that one service is absent from the files is not a gap if the other is forwarded
     yield from dict.fromkeys(gap for gap in gaps if not (is_forwarded and gap.missing.is_absence))
     if not is_forwarded and not gaps:
         yield Gap(None, Missing(State.ABSENT, "no server in the given files forwards to a WebSocket or NATS port"))
 
 
-def _judge(cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding) -> Iterator[Finding | Gap]:
+def _check_shortest_timeout(
+    cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding
+) -> Iterator[Finding | Gap]:
     """Report the shortest timeout of one forwarding if it can end connections between two pings.
 
     It surely does if neither the nodes nor the clients, with their default interval, send a ping in time. It can if
@@ -87,6 +90,7 @@ def _judge(cluster: Cluster, service: Service, placed: PoolInFile, forwarding: F
     has_own = service is Service.WEBSOCKET and any(_websocket_ping(node) for node in cluster.nodes)
     intervals, gaps = known(cluster, lambda node: _ping_interval(node, has_own=has_own))
     longest_interval = max((interval.value for interval in intervals.values()), default=0.0)
+    # PING is the default interval of servers and clients; a lifetime ends a connection in spite of pings
     is_certain = _is_lifetime(timeout) or timeout.seconds <= min(longest_interval, timing.PING)
     is_before_ping = timeout.seconds <= longest_interval
     is_before_second_ping = timeout.seconds < min(2 * longest_interval, timing.PING)
@@ -112,13 +116,19 @@ def _timeout_finding(
     *,
     is_certain: bool,
 ) -> Finding:
-    """Return the finding for a timeout that is too short. Unless it surely closes connections, it is information."""
+    """Return the finding for a timeout that is too short. Unless it surely closes connections, it is information.
+
+    ``placed`` is the pool of servers in the load balancer's file, and ``forwarding`` the rule that leads to it.
+    ``ping_intervals`` are by node; the longest decides. A lifetime ends a connection even with traffic, so pings do not
+    help against it.
+    """
     interval = max((seen.value for seen in ping_intervals.values()), default=0.0)
     by_default = " by default" if timeout.is_default else ""
     actual = f"{timeout.setting} is {timeout.seconds:g} s{by_default}"
     if _is_lifetime(timeout):
         affected = "all"
         cause = "The timeout also applies to connections with traffic."
+        # an entry has the source, the place, the expected value and the actual one
         evidence = [EvidenceEntry(SOURCE, timeout.where, "hours", actual)]
     else:
         affected = "idle"
@@ -164,6 +174,7 @@ def _ping_interval(node: Node, *, has_own: bool) -> Evidence[float]:
     With ``has_own``, WebSockets have an interval of their own, so websocket.ping_interval comes first.
     """
     if has_own:
+        # ``configured`` returns the file, or ``Missing`` if it cannot show the key; VARZ never has this setting
         config = node.configured("websocket.ping_interval")
         websocket_interval = config if isinstance(config, Missing) else _websocket_ping(node)
         if websocket_interval is not None:
@@ -176,6 +187,7 @@ def _ping_interval(node: Node, *, has_own: bool) -> Evidence[float]:
     if isinstance(config, Missing):
         return config
     setting = setting_of(node, "ping_interval")
+    # an interval that is not set, zero or malformed stands for the server's default
     return (_interval(setting.shown, setting.where) if setting else None) or Seen(timing.PING, config.where)
 
 

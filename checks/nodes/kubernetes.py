@@ -130,6 +130,7 @@ def pod_restarting(
         exited_at = pod.last_exit.at if pod.last_exit is not None else None
         exited_recently = exited_at is not None and cluster.observed_at - exited_at <= recent_seconds
         is_out_of_memory = ran_out_of_memory(cluster, pod, recent_seconds)
+        # the node's configuration was changed after the last exit, so the earlier restarts do not count
         is_corrected = _is_corrected(cluster, node, pod.last_exit)
         is_unstable = exited_recently and pod.restarts >= most_restarts and not is_corrected
         if pod.waiting or is_out_of_memory or is_unstable:
@@ -141,10 +142,14 @@ def _title_and_remedy(node: Node, pod: Pod, *, is_out_of_memory: bool, is_correc
     """Return the title and the remedy for the most specific reason why a container fails.
 
     With ``is_corrected``, the files of the node were repaired after the container's last exit.
+
+    ``pod`` can also be a Docker container, which has no namespace. ``pod.waiting`` is the reason why its container does
+    not run, and is empty while it runs.
     """
     label = f"{_kind(pod).capitalize()} {pod.name}"
     is_kubernetes = bool(pod.namespace)
     start = Start(node=node.name)
+    # the doctor stops a pod on purpose while it repairs its files
     if is_kubernetes and pod.is_stopped:
         remedy = Remedy("Start the pod", (start,), Risk.DISRUPTIVE, condition="no repair is still at work on it")
         return f"{label} is stopped for a repair", remedy
@@ -174,6 +179,7 @@ def _restarting_finding(node: Node, seen: Seen[Pod], title: str, remedy: Remedy)
         last_exit = f"{pod.last_exit.reason or 'ended'}, exit status {pod.last_exit.status}"
     actual = ", ".join(filter(None, (pod.waiting, f"{pod.restarts} restarts", last_exit)))
     detail = "The node is missing from the cluster whenever its container does not run."
+    # the log explains nothing if the pod was stopped on purpose
     fatal = fatal_line(node) if pod.waiting and not pod.is_stopped else None
     if fatal is not None:
         detail += f" Its log ends with: {fatal.text}"
@@ -211,6 +217,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pvc` lists a bound volume for each pod, or `docker volume ls` the volume.
     """
+    # in a Compose project, a store that no volume contains cannot be read, and has the reason NOT_MOUNTED
     for node in cluster.nodes:
         config = node.nats_config
         has_jetstream = (
@@ -218,6 +225,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
         if has_jetstream and isinstance(node.store, Missing) and node.store.reason is Reason.NOT_MOUNTED:
             yield _store_not_mounted(node.name, node.store.where)
+    # for the other containers, find the volume that contains the store
     pods = yield from require(cluster, lambda node: node.pod)
     stores, gaps = known(cluster, lambda node: node.store)
     yield from (gap for gap in gaps if gap.missing.reason is not Reason.NOT_MOUNTED)
@@ -339,6 +347,7 @@ def no_disruption_budget(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield Gap(node, seen.value.budgets)
         elif not seen.value.budgets.value:
             unprotected_pods[node] = seen
+    # a single unprotected pod cannot cost the quorum, and no budget helps a cluster of one or two nodes
     if len(unprotected_pods) < 2 or cluster.size <= 2:  # noqa: PLR2004 - one eviction costs no quorum of three
         return
     first_pod = next(iter(unprotected_pods.values())).value
@@ -379,6 +388,7 @@ def liveness_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
         probe = seen.value.liveness
         if probe is None or not probe.needs_quorum:
             continue
+        # the remedy depends on where the probe is: in the Helm chart, still in the StatefulSet, or only in this old pod
         if (stateful_set := stateful_set_of(cluster)) is None:
             title = "Let the liveness probe ask /api/v1/ping on the UI port in the values of the Helm chart"
             remedy = Remedy(title, (describe_container(seen.value),))
@@ -419,6 +429,7 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     pods = yield from require(cluster, lambda node: node.pod)
     listeners = yield from require(cluster, lambda node: node.listeners)
+    # a WebSocket port that is unknown is a gap; one that is not configured is not
     ports = {node: seen.value.websocket for node, seen in listeners.items()}
     yield from (Gap(node, port) for node, port in ports.items() if isinstance(port, Missing) and not port.is_absence)
     websocket_ports = {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
@@ -471,6 +482,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server list` shows the same names after a restart.
     """
     pods = yield from require(cluster, lambda node: node.pod)
+    # ``workload`` is the object that creates the pod; only a StatefulSet gives a new pod the name of the old one
     unstable_pods = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
     server_names, gaps = known(cluster, lambda node: node.server_name)
     yield from (gap for gap in gaps if gap.node in unstable_pods)
@@ -479,6 +491,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
         for node, seen in unstable_pods.items()
         if node in server_names and server_names[node].value == seen.value.name
     }
+    # a single server has no peers that could count it twice
     if not named_after_pod or cluster.size == 1:
         return
     first_pod = next(iter(named_after_pod.values())).value
@@ -547,10 +560,15 @@ def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
-    """Return the fault of an Ingress rule as the end of a title, and its repair; ``None`` if no fault is known."""
+    """Return the fault of an Ingress rule as the end of a title, and its repair; ``None`` if no fault is known.
+
+    ``route.port`` is the port of the pod to which the rule leads through its Service; ``None`` if the Service has no
+    such port.
+    """
     if route.port is None:
         symptom = f"uses port {route.service_port}, which Service {route.service} does not forward"
         return symptom, "Use a port of the Service in the Ingress, or correct the targetPort of the Service"
+    # with TLS passthrough, the Ingress forwards plain TCP, so the faults of HTTP below do not apply
     if isinstance(node.listeners, Missing) or route.is_passthrough:
         return None
     client = node.listeners.value.client

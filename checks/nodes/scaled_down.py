@@ -76,11 +76,14 @@ def scaled_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     pods = yield from require(cluster, lambda node: node.pod)
     for name, seen in pods.items():
         desired_state = seen.value.stateful_set
+        # only Kubernetes pods have a namespace; it is a gap if a StatefulSet may exist, but could not be read
         if seen.value.namespace and isinstance(desired_state, Missing) and not desired_state.is_absence:
             yield Gap(name, desired_state)
     stateful_set = stateful_set_of(cluster)
+    # a dropped pod has a number beyond spec.replicas
     peers = [pod for pod in dropped_pods(cluster) if pod.is_peer]
     if stateful_set is not None and peers:
+        # the findings about these peers, which are down and have no routes, follow from this one
         yield replace(_scaled_down_finding(cluster, stateful_set, peers), explains=_SYMPTOMS)
 
 
@@ -117,6 +120,8 @@ def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Dro
 
     If these pods are a majority and start empty, they can outvote the pods with the data. The command then scales
     only if all their claims still exist.
+
+    ``peers`` are the dropped pods that the meta group still counts, with the highest number last.
     """
     replicas = replicas_with(stateful_set, peers[-1])
     title = f"Scale StatefulSet {stateful_set.name} back to {plural(replicas, 'replica')}"
@@ -128,9 +133,11 @@ def _scale_back(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[Dro
         return remedy
     claims = [f"{template}-{pod.name}" for pod, template in product(peers, _claim_templates(cluster))]
     warning = "If a claim is gone, add one pod at a time: empty pods can outvote those with the data"
+    # without the names of the claims, only the operator can check them
     if not claims:
         return replace(remedy, preconditions=(warning,))
     kubectl = ("kubectl", "-n", stateful_set.namespace)
+    # `kubectl get` fails if a claim is gone, and ``is_joined`` chains the scale command behind it on one line
     require_claims = Run((*kubectl, "get", "pvc", *claims))
     scale = Run((*kubectl, *scale_arguments), is_joined=True)
     return replace(remedy, commands=(require_claims, scale), notes=(warning, *remedy.notes))
@@ -151,6 +158,7 @@ def _keep_smaller_cluster(cluster: Cluster, stateful_set: StatefulSet, peers: Se
     """Return the alternative remedy that removes the dropped pods from the cluster for good, with its costs."""
     names = listing(pod.name for pod in peers)
     follow_ups = [f"Delete the {verb(len(peers), 'claim', 'claims')} of {names} before you scale up again"]
+    # a dropped pod is known as a node only if a route still leads to it
     if any(pod.node for pod in peers):
         follow_ups.insert(
             0, f"Remove the {verb(len(peers), 'route', 'routes')} to {names} from {_routes_place(cluster)}"

@@ -67,6 +67,7 @@ def route_unstable(
     logs = yield from require(cluster, lambda node: node.log)
     nodes_by_server_name = by_server_name(cluster)
     losses_by_pair: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
+    # an event is a series of equal log lines about one peer, with their count
     for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
         node = cluster.node(name)
         if node is None or node.is_down or event.count < least_losses:
@@ -78,6 +79,7 @@ def route_unstable(
         # a route to its own name was one to a second server with that name: see RT004
         if peer_node is not None and (peer_node.name == name or peer_node.is_down):
             continue
+        # a restart of the peer breaks its routes too, so count only the losses since its last start
         losses = _losses_after(event, _last_restart(node, peer_name, peer_node))
         if losses.count >= least_losses and not _are_refused_attempts(cluster, node, peer_name, losses):
             other_end = peer_node.name if peer_node else peer_name
@@ -94,9 +96,11 @@ def _lost_peer_name(cluster: Cluster, node: Node, event: LogEvent) -> str | None
     opened after the line. If the connections are unknown, the address must be in the configured routes.
     """
     host = event.peer.strip("[]")
+    # the line names the server, whose name can also look like an address
     if not is_address(host) or event.peer in by_server_name(cluster):
         return event.peer
     routes = items_of(node.routes)
+    # ``details`` are the single connections of a route, each with its host and age
     if not any(route.details for route in routes):
         return _configured_at(cluster, node, host)
     seconds_since_loss = read_at(cluster, node.routes) - (event.last_at or 0.0) + _LOG_PRECISION
@@ -119,6 +123,8 @@ def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEv
 
     A few such attempts are logged like a loss. They all fall into a period of many more refusals at the peer's
     address.
+
+    ``losses`` and each ``refusals`` are a series of equal lines in the log of ``node``, with their count and period.
     """
     for refusals in events_of(items_of(node.log), LogKind.ROUTE):
         are_many_refused_logins = refusals.about == "authorization" and refusals.count > losses.count
@@ -129,7 +135,9 @@ def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEv
             continue
         began_before = (refusals.first_at or 0.0) <= (losses.first_at or 0.0) + _LOG_PRECISION
         ended_after = (losses.last_at or 0.0) <= (refusals.last_at or 0.0) + _LOG_PRECISION
-        may_be_same_peer = _configured_at(cluster, node, refusals.peer.strip("[]")) in {None, peer}
+        # the routes in nats.config may show which server is at that address; ``None`` if they do not
+        refused_server = _configured_at(cluster, node, refusals.peer.strip("[]"))
+        may_be_same_peer = refused_server in {None, peer}
         if began_before and ended_after and may_be_same_peer:
             return True
     return False

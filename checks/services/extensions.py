@@ -56,6 +56,7 @@ def extension_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         failure = extension.failure
         if failure is None:
             continue
+        # only a missing subscription or a timeout concerns the extension; any other failure leaves its state unknown
         if failure.reason not in _STATES:
             yield Gap(None, failure)
             continue
@@ -64,6 +65,7 @@ def extension_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
             title=f"Extension {extension.name} {_STATES[failure.reason]}",
             detail=f"The inventory expects this service. It was asked with {listing(extension.credentials)}.",
             subject=Subject("cluster", f"extension {extension.name}"),
+            # the entry has a field for the subject, so its text omits it
             evidence=EvidenceEntry("cluster", failure.where, "a response", replace(failure, where="").why),
             remedies=(
                 Remedy(f"{action} extension {extension.name} on its own machine, and check its log", ()),

@@ -70,6 +70,7 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
             # builds of one release for two platforms can differ behind the plus sign
             versions[node], _, _ = seen.value.version.partition("+")
     without_version = [node for node in responses if node not in versions]
+    # if some instance reports a version, or is down, the gap concerns the single nodes without one
     if versions or any(responses[node].value.refused for node in without_version):
         yield from (Gap(node, _NO_VERSION) for node in without_version)
     elif without_version:
@@ -133,9 +134,11 @@ def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
         node = node_of(cluster, name)
         for advertised in seen.value.advertised:
             greeting = advertised.greeting
-            # such a failure may concern only the doctor's machine
+            # A failure may concern only the doctor's machine if the host was not reached at all, or if the address is
+            # the loopback of a container. It then becomes a gap.
             if isinstance(greeting, Missing) and (greeting.reason not in _NOT_NATS or _is_inside(node, advertised)):
                 inconclusive.append(replace(greeting, state=State.NOT_ASKED))
+            # this is a phrase on what the address does instead of leading to this cluster
             elif failure := _failure(cluster, node, advertised):
                 failures_by_address.setdefault(advertised.address, {})[name] = failure
     yield from (Gap(None, missing) for missing in dict.fromkeys(inconclusive))

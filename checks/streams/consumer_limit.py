@@ -65,6 +65,7 @@ def consumer_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[
     lowest = min(defaults, key=lambda default: default.max_consumers)
     warning_threshold = most_percent * lowest.max_consumers / 100
     for stream in cluster.streams:
+        # the default applies only if neither the stream nor its account has a limit of its own
         if stream.state and stream.state.consumers >= warning_threshold and not has_consumer_limit(cluster, stream):
             yield _finding(cluster, stream, stream.state.consumers, lowest)
 
@@ -100,7 +101,9 @@ def _finding(cluster: Cluster, stream: Stream, count: int, default: _DefaultLimi
         f"Neither the stream nor its account sets a limit, so default_max_consumers applies.{origin}",
         subject=subject_of(stream),
         evidence=EvidenceEntry(node.name, node.server.where, f"fewer than default_max_consumers {limit}", str(count)),
+        # this adds the stream update that `fix` sends in place of the command
         remedies=with_request(remedy, "update", stream, max_consumers=new_limit),
+        # ``None`` keeps the severity of the check, an error
         severity=None if is_reached else Severity.WARNING,
         decision="Decide whether the stream needs so many consumers",
         from_settings=(setting.key,),

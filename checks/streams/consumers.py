@@ -81,6 +81,7 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
     earlier_consumers = {consumer_key(consumer): consumer for _, consumer in earlier_reports}
     for node, consumer in led_consumers(cluster):
         is_at_limit = 0 < consumer.limit <= consumer.unacknowledged
+        # ``limit`` is max_ack_pending, and ``waiting`` counts the messages that are not delivered yet
         is_blocked = is_at_limit and consumer.waiting and not consumer.is_paused
         if not is_blocked:
             continue
@@ -168,6 +169,7 @@ def consumer_unhealthy(
             continue
         keys_with_leader.add(consumer_key(consumer))
         idle = reported_at(cluster, node) - consumer.active_at
+        # these are the followers with which the leader has had no recent contact
         if consumer.unheard:
             unreachable = tuple(sorted(node_names.get(peer, peer) for peer in consumer.unheard))
             fault = f"has no healthy replica on {listing(unreachable)}"
@@ -180,6 +182,7 @@ def consumer_unhealthy(
     leaderless_keys = sorted(leaderless_reports.keys() - keys_with_leader)
     if not leaderless_keys:
         return
+    # a server that has just started may still be electing, so the state is then unknown
     election_gaps = tuple(electing(cluster, settling_seconds))
     if election_gaps:
         yield from election_gaps
@@ -217,8 +220,10 @@ def _unhealthy_finding(
     if consumer.leader and is_name_safe:
         step_down = nats("consumer", "cluster", "step-down", consumer.stream, name=consumer.name)
         remedy = Remedy(f"Make the consumer elect a new leader, {credentials}", (step_down,))
+        # ``unheard`` are the followers with which the leader has had no recent contact
         has_reachable_follower = len(consumer.followers) > len(consumer.unheard)
         if has_reachable_follower:
+            # this lets `fix` send the request itself
             remedy = with_request(remedy, "step-down-consumer", consumer)
     else:
         remedy = Remedy(f"Check whether the consumer has a leader now, {credentials}", (consumer_info(consumer),))
@@ -332,10 +337,12 @@ def messages_redelivered(
     yield from consumer_gaps(cluster)
     earlier_by_consumer = earlier_deliveries(cluster)
     for node, consumer in led_consumers(cluster):
+        # Sign 1: it has recently repeated many messages since its last acknowledged position.
         idle = reported_at(cluster, node) - consumer.active_at
         repeats_unacknowledged = consumer.repeated >= least_repeated and idle <= recent_seconds
 
-        # both numbers count from the earlier sample, or without one from the creation of the consumer
+        # Sign 2: most of its deliveries are repetitions. Both numbers count from the earlier sample, or without one
+        # from the creation of the consumer.
         earlier = earlier_by_consumer.get(consumer_key(consumer))
         delivery_count, new_messages = progress(consumer.delivery, earlier)
         repetitions = delivery_count - new_messages

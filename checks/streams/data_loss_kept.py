@@ -68,6 +68,8 @@ def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not isinstance(node.store, Seen):
             continue
         store = node.store.value
+        # a second copy is a kept copy with other messages than the stream in the cluster; ``streams`` is ``None`` if a
+        # directory could not be read
         for point in (*store.restore_points, *store.second_copies):
             if point.streams is None:
                 yield Gap(node.name, Missing.of(Reason.UNKNOWN, point.path, detail="the streams that the doctor kept"))
@@ -82,6 +84,7 @@ def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _second_copies_finding(node.name, second_copies)
 
     # the restore of lost streams compares all other restore points too, so these need no finding of their own
+    # ``lost`` has the streams of restore points of which a server has deleted data
     lost = lost_streams(cluster)
     if lost:
         yield _deleted_data_finding(cluster, lost)
@@ -116,6 +119,8 @@ def _deleted_data_finding(cluster: Cluster, lost: _StreamsByPlace) -> Finding:
     """Return the finding that servers deleted data, with the remedy that restores it from the restore points.
 
     If a stream has messages in the cluster, the operator must choose between replacing and merging them.
+
+    ``lost`` has these streams by node and path of the restore point.
     """
     streams = distinct_streams(lost.values())
     nodes = tuple(dict.fromkeys(node for node, _ in lost))

@@ -83,16 +83,20 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` shows a leader and all streams.
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.RUNNING)
+    # the prediction tells which nodes have data, which are empty, and which replicas lose against the majority
     prediction = Prediction(cluster)
+    # Case 1: the election is over, and leaders lack messages that another node has.
     yield from _outvoted_findings(cluster, prediction)
     if prediction.maybe_outvoted:
         detail = f"a replica of {stream_names(prediction.maybe_outvoted)} has more messages than its leader"
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
 
-    # an interrupted repair leaves the marker file unfinished-copy on the nodes that were to get a copy of a store
+    # Case 2: an interrupted repair has left the marker file unfinished-copy on the nodes that were to get a copy of a
+    # store.
     marked = [node for node in cluster.nodes if awaits_copy(node)]
     # a node that was started by hand and follows a leader is filled by replication
     joined = [node for node in marked if node.is_up and _has_joined(cluster, prediction, node)]
+    # so its marker is a mere leftover, unless a replica has or may have more messages than its leader
     if not prediction.outvoted and not prediction.maybe_outvoted:
         yield from map(_left_marker_finding, joined)
     waiting = [node for node in marked if node not in joined]
@@ -100,6 +104,7 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _unfinished_copy_finding(cluster, prediction, waiting)
         return
 
+    # Case 3: the election is still to come, and the empty nodes would win it.
     empty = prediction.empty_majority
     # a directory without storage/ may be a mere copy of the configuration, so the state of its server must be known
     are_states_known = all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty)
@@ -142,6 +147,9 @@ def _unfinished_copy_finding(cluster: Cluster, prediction: Prediction, waiting: 
 
     The remedy finishes the copy from the newest node that has streams and no marker. It also fills the other nodes
     of an empty majority, which could otherwise outvote the data.
+
+    The marker is the file unfinished-copy, which a repair leaves on the nodes that await the copy. An empty majority is
+    a majority of nodes with empty stores.
     """
     targets = [node for node in cluster.nodes if node in waiting or node.name in prediction.empty_majority]
     readable = [node for node in cluster.nodes if isinstance(node.store, Seen)]
@@ -171,6 +179,7 @@ def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding
     else:
         advice = f"Stop {listing(empty)} now, and copy the storage there."
 
+    # this is `join --replace`, or nothing unless all empty nodes are new machines
     remedies = list(_fill_new_machines(cluster, prediction))
     if has_all_replicated_streams(cluster, nodes_with_data[0]):
         remedies.append(copy_storage(cluster, nodes_with_data[0], empty))
@@ -191,6 +200,7 @@ def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding
         nodes=empty,
         evidence=evidence,
         remedies=remedies,
+        # the claim states the same in a structured form, which can be tested against the cluster
         claims=(claim_on(ClaimKind.ONLY_COPY, streams, nodes_with_data),) if streams else (),
     )
 
@@ -199,6 +209,9 @@ def _fill_new_machines(cluster: Cluster, prediction: Prediction) -> tuple[Remedy
     """Return the remedy with `join --replace`, if all empty nodes are SSH hosts without a nats.config; else nothing.
 
     That command makes the operator confirm each lost stream by name.
+
+    A host without a nats.config is a machine that was just replaced. ``prediction.empty_majority`` names the nodes with
+    empty stores, and ``prediction.emptied`` has the streams that only such a node had.
     """
     nodes = [node_of(cluster, name) for name in prediction.empty_majority]
     for node in nodes:
@@ -243,6 +256,7 @@ def _outvoted_findings(cluster: Cluster, prediction: Prediction) -> Iterator[Fin
             nodes=(name,),
             evidence=stream_evidence(name, "JSZ", "the same number of messages on the leader", streams),
             remedies=remedy,
+            # the claim states the same in a structured form, which can be tested against the cluster
             claims=(claim_on(ClaimKind.ONLY_COPY, streams, (name,)),),
         )
 
@@ -276,12 +290,13 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
     running = [node.name for node in cluster.nodes if node.is_up]
-    # DL002 completes an unfinished copy
+    # once a majority runs, the election has decided; and DL002 reports a store that a repair has not finished copying
     if len(running) >= cluster.majority or any(awaits_copy(node) for node in cluster.nodes):
         return
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
     # the copies with data that the majority lacks, by node and then by stream
     newer_copies: dict[str, dict[StreamKey, _NewerCopy]] = {}
+    # the majority can lack a whole stream that was created later, or the last messages of a stream
     for copy in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
         # the data of a running server is safe, because it votes in the next election
         if copy.node not in running:
@@ -319,6 +334,7 @@ def _mixed_restore_finding(
         nodes=(newest_node,),
         evidence=evidence,
         remedies=remedy,
+        # the claim states the same in a structured form, which can be tested against the cluster
         claims=(claim_on(ClaimKind.ONLY_COPY, streams, newest_nodes),),
     )
 
@@ -337,6 +353,7 @@ def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart
     ``stores`` are by node name. A shorter replica has missed the message if its last one is more than ``seconds_apart``
     older, or if its Raft log shows that.
     """
+    # a position is the sequence and the time of the last message in one node's replica
     for key, positions in _positions_by_stream(stores).items():
         stream = cluster.stream(key.account, key.name)
         replicas = stream.config.num_replicas if stream is not None else len(positions)
@@ -393,6 +410,7 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
     states were read.
     """
     meta_states = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
+    # stores of one meta group have the same system account
     system_accounts = {state.system_account for state in meta_states.values()}
     if len(system_accounts) != 1:
         return
@@ -405,6 +423,7 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
     newer_minority = newest_first[: quorum - 1]
     older_nodes = newest_first[quorum - 1 :]
     majority_state = meta_states[older_nodes[0]]
+    # the streams that the majority knows could not be read
     if majority_state.assignments is None:
         return
     later_streams = {StreamKey(assigned.account, assigned.stream) for assigned in newest_state.assignments or ()}

@@ -32,7 +32,7 @@ from ..remedies.scaling import add_missing_replicas
 
 _WAIT_FOR_PEERS = Wait("JS018", 6)
 _ASK_FOR_PEERS = Remedy("Find out whether all nodes are peers, with the system account", (), needs_system_account=True)
-_LOG = "log of the meta group"
+_IN_META_LOG = "log of the meta group"
 
 
 @check(
@@ -68,21 +68,24 @@ def members_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats server report jetstream` lists all nodes as peers, and `nats stream info STREAM` all replicas.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME, Kind.STREAMS)
+    # these streams have fewer members than configured replicas
     short_streams = [stream for stream in cluster.streams if _leader_reports_too_few(cluster, stream)]
     do_servers_report = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
     if do_servers_report:
         non_peers = _non_peers_by_reports(cluster)
         where = "JSZ, meta_cluster"
     else:
+        # without reports of the servers, the meta group's log on disk has the peers and the members of each stream
         non_peers = _non_peers_by_meta_logs(cluster)
         short_streams += _streams_with_too_few_assigned(cluster)
-        where = _LOG
+        where = _IN_META_LOG
 
     if non_peers:
         # the streams get their replicas back when these nodes are peers again, so they need no finding of their own
         for node in non_peers:
             yield _non_peer_finding(node, quorum_of(cluster).size, short_streams, where)
         return
+    # each preflight tells whether the cluster has room for the missing replicas of one stream
     preflights = preflight_scaling(cluster, ((stream, stream.config.num_replicas) for stream in short_streams))
     for stream, preflight in zip(short_streams, preflights, strict=True):
         yield _too_few_members_finding(cluster, stream, preflight)
@@ -132,6 +135,7 @@ def _streams_with_too_few_assigned(cluster: Cluster) -> Iterator[Stream]:
         if not could_have_more_peers:
             continue
         stream = cluster.stream(assignment.account, assignment.stream)
+        # ``stream.assigned`` has only the peers that could be matched to a node
         are_peers_known_nodes = stream is not None and len(stream.assigned) == len(assignment.peers) > 0
         if stream is not None and are_peers_known_nodes:
             yield stream
@@ -168,13 +172,15 @@ def _too_few_members_finding(cluster: Cluster, stream: Stream, preflight: Verdic
 
     Its remedy adds replicas only if a server or a store shows the peers of the meta group. Otherwise a node that is
     not a peer can be the cause.
+
+    ``preflight`` tells whether the cluster has room for the missing replicas.
     """
     if stream.state:
         members = [stream.state.leader, *(replica.label for replica in stream.state.replicas)]
         where = "JSZ"
     else:
         members = sorted(stream.assigned)
-        where = _LOG
+        where = _IN_META_LOG
     are_peers_known = any(isinstance(node.jetstream, Seen) or isinstance(node.store, Seen) for node in cluster.nodes)
     remedies = add_missing_replicas(cluster, stream, len(members), preflight) if are_peers_known else _ASK_FOR_PEERS
     return cluster_finding(

@@ -87,6 +87,7 @@ def data_wrong_owner(cluster: Cluster) -> Iterator[Finding | Gap]:
                 EvidenceEntry(node.name, entry.path, f"owner {instance.user}", f"owner {entry.owner}")
                 for entry in denied_entries
             ),
+            # a node that can be rebuilt from its peers gets that remedy; otherwise the owner is corrected
             remedies=rebuild(cluster, node) or owner_repair(node),
         )
 
@@ -130,17 +131,22 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
         is_live_store = node.is_up and (isinstance(node.instance, Seen) or isinstance(node.pod, Seen))
         has_vanished = has_vanished_store(node)
         if not is_live_store and not has_vanished:
+            # nothing reliable is known about this store
             continue
         damage = damages.of(node)
+        # a server without valid JWTs of the accounts may never have created their streams
         if not damage.exists or _lacks_only_jwts(cluster, node, damage):
             continue
 
-        # the rebuild of a vanished store can be refused only because the other stores were not read
+        # ``obstacle`` is the reason why the node cannot be rebuilt. For a vanished store, the reason may only be that
+        # the other stores were not read, so the remedy is then to read them.
         read_other_stores: tuple[Remedy, ...] = ()
         if has_vanished and damage.obstacle:
             read_other_stores = read_first(cluster, Kind.STORE, "which stores are intact")
+        # a stream with interest retention needs the repair of JS002 before its node can be rebuilt
         needs_whole_rebuild = has_vanished and not _has_interest_stream(cluster, damage)
         concerns_whole_node = read_other_stores or needs_whole_rebuild
+        # JS002 reports missing directories of single streams, with a remedy for each
         if not concerns_whole_node and _is_left_to_js002(cluster, node, damage):
             continue
 
@@ -151,6 +157,7 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
             detail=f"{damage.store} lacks {_describe_missing_parts(damage)}. "
             f"A plain restart of {node.name} can lose messages.",
             evidence=list(_evidence(node, damage))[:_MAX_EVIDENCE],
+            # without a safe repair, the advice is to keep the server running
             remedies=remedy or _keep_running(node, damage),
         )
 
@@ -173,12 +180,16 @@ def _is_left_to_js002(cluster: Cluster, node: Node, damage: StoreDamage) -> bool
 
     That is so if the node cannot be rebuilt and a stream's directory is missing. Or if only directories of streams
     are missing, and they need no rebuild.
+
+    JS002 is the check for a stream that is missing on a node. A rebuild is not needed if just one stream is missing, or
+    if the server has never started any of them.
     """
     candidates = (cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams)
     streams = [stream for stream in candidates if stream]
     lacks_directory = [node.name not in stream.directories for stream in streams]
-    if damage.obstacle:
+    if damage.obstacle:  # the reason why the node cannot be rebuilt
         return any(lacks_directory)
+    # more than whole directories of streams is missing: files of the meta group, or parts of a stream
     if damage.is_meta_torn or not all(lacks_directory):
         return False
     # a server that never started these replicas creates them without a restart

@@ -53,6 +53,8 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER_NAME)
     quorum = quorum_of(cluster)
+    # ``remote`` are the peers behind gateways, ``remote_up`` those of them that are up, and ``members`` the peers that
+    # are nodes
     if not quorum.remote:
         return
 
@@ -71,6 +73,7 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
     remote_clusters = listing(_gateway_names(cluster)) or "other clusters"
     remote_names = listing(peer.name for peer in quorum.remote)
     spare_nodes = len(quorum.members) - quorum.needed
+    # the votes include those of the remote peers that are up
     lacks_quorum = quorum.votes(quorum.members) < quorum.needed
     yield node_finding(
         title=title,

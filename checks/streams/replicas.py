@@ -135,6 +135,7 @@ def _finding(stream: Stream, state: StreamState, faults: Mapping[str, _Fault], r
             EvidenceEntry(state.leader, f"JSZ, replica on {name}", "current", faults[name].text) for name in names
         ),
         remedies=remedies,
+        # ``None`` keeps the severity of the check, an error
         severity=Severity.WARNING if is_recovering else None,
     )
 
@@ -155,7 +156,12 @@ class _FaultFinder:
         self._listed_streams: dict[str, set[tuple[str, str]]] = {}
 
     def faults_of(self, stream: Stream, state: StreamState) -> dict[str, _Fault]:
-        """Return the faults of a stream's followers, by node. ``state`` is the report of its leader."""
+        """Return the faults of a stream's followers, by node. ``state`` is the report of its leader.
+
+        A follower is faulty if the leader reports it as offline, unreachable or behind, unless it has had no time to
+        contact the leader since its start or an election. If its own server does not list the stream, that fault
+        replaces any other.
+        """
         earlier_state = self._earlier_states.get((stream.account, stream.name))
         faults = {}
         for replica in state.replicas:
@@ -218,21 +224,25 @@ class _RemedyChooser:
         """Return the remedies for the first cause that applies to the faults of a stream, given by node.
 
         The causes are a diverged copy, a torn store, a node that is down, a missing replica, and mere lag.
+
+        A diverged replica is refilled from an intact one. A missing replica (``absent``) is created when the unchanged
+        stream configuration is reapplied. A torn store is one from which files were deleted while its server ran.
         """
-        names = tuple(sorted(faults))
-        if self._diverged_nodes().intersection(names):
+        faulty_nodes = tuple(sorted(faults))
+        if self._diverged_nodes().intersection(faulty_nodes):
             return (refill(self._cluster, stream),)
         is_any_absent = any(fault.absent for fault in faults.values())
         if not is_any_absent:
-            rebuild_remedies = self._rebuild_torn_store(names)
+            # this is empty unless one of these nodes has a torn store
+            rebuild_remedies = self._rebuild_torn_store(faulty_nodes)
             if rebuild_remedies:
                 return rebuild_remedies
-        down = tuple(name for name in names if node_of(self._cluster, name).is_down)
-        if down:
-            return self._bring_up(down)
+        down_nodes = tuple(name for name in faulty_nodes if node_of(self._cluster, name).is_down)
+        if down_nodes:
+            return self._bring_up(down_nodes)
         if is_any_absent:
             return (resubmit(self._cluster, stream),)
-        return _lag_remedies(self._cluster, stream, names)
+        return _lag_remedies(self._cluster, stream, faulty_nodes)
 
     def _diverged_nodes(self) -> set[str]:
         """Return the nodes that have a diverged copy of any stream, and that are current in the meta group."""

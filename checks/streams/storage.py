@@ -93,6 +93,7 @@ def storage_nearly_full(
     for name, jetstream in sorted(servers.items()):
         yield from _server_limit_findings(cluster, name, jetstream, most_percent, full_percent)
     for stream in cluster.streams:
+        # only the leader's report counts, and a stream that discards its old messages never becomes full
         if stream.state is not None and stream.by_leader and retention.refuses_when_full(stream.config):
             yield from _stream_limit_findings(cluster, stream, stream.state, most_percent, full_percent)
 
@@ -218,6 +219,7 @@ def _server_limit_finding(
     raise_setting = raise_limit(
         cluster, node, setting, limit.used_bytes, "above the used size, and give all nodes that new value"
     )
+    # unless the detail can name the largest streams, the first remedy is to find them
     remedies = (_FIND_LARGEST, raise_setting)
 
     if limit.stored_bytes >= limit.reserved_bytes:
@@ -227,6 +229,7 @@ def _server_limit_finding(
         states = [state for state in report.value.streams if state.config.is_file is is_file]
         largest = _largest_streams_text(cluster, states, limit.stored_bytes)
         detail += f"{largest} Replicas that could not write stay stopped until the next start."
+        # the largest streams are known, so limiting them is the alternative to a higher limit
         if largest:
             remedies = (raise_setting, replace(_LIMIT_STREAM, restarts_by_hand=(node,)))
         if limit.percent >= _LIMIT_REACHED_PERCENT:
@@ -234,7 +237,7 @@ def _server_limit_finding(
     else:
         usage = "reserved"
         to_delete = "streams that reserve space"
-        severity = None
+        severity = None  # that of the check, a warning
         reservations = largest_reservations(report.value, is_file=is_file)
         if reservations:
             detail += f" {reservations}."
@@ -257,6 +260,8 @@ def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent:
     """Yield a finding for each memory or disk limit in an account's JWT of which ``most_percent`` is used.
 
     Every replica of a stream counts against the limit.
+
+    From ``full_percent`` on, the finding is an error instead of a warning.
     """
     # all three tables are keyed by the account, and by whether the storage is on disk
     limits: dict[tuple[str, bool], int] = {}
@@ -269,6 +274,7 @@ def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent:
     bytes_by_leader: dict[tuple[str, bool], Counter[str]] = {key: Counter() for key in limits}
     for stream in cluster.streams:
         key = (stream.account, stream.config.is_file)
+        # only a state that the stream's leader has reported counts
         if key in limits and stream.state is not None and stream.by_leader:
             states[key].append(stream.state)
             bytes_by_leader[key][stream.state.leader] += stream.state.stored_bytes * stream.config.num_replicas
@@ -335,6 +341,7 @@ def _stream_limit_findings(
             detail="At the limit, the stream will refuse new messages.",
             subject=subject_of(stream),
             evidence=EvidenceEntry(state.leader, "JSZ", expected, f"{used}"),
+            # this adds the stream update that `fix` sends in place of the command
             remedies=with_request(remedy, "update", stream, **{setting: 2 * limit}),
             severity=_severity(percent, full_percent),
             decision=f"Decide whether to raise {setting} of the stream or to delete data",
@@ -342,11 +349,15 @@ def _stream_limit_findings(
 
 
 def _full_disk_finding(node: Node, store: Store, disk: Disk, full_percent: float, largest_streams_text: str) -> Finding:
-    """Return the finding that the disk of a store is nearly full, with commands that show what uses the space."""
+    """Return the finding that the disk of a store is nearly full, with commands that show what uses the space.
+
+    From ``full_percent`` on, it is an error. ``largest_streams_text`` is appended to the detail.
+    """
     free = disk.free
     percent = disk.used_percent
     severity = _severity(percent, full_percent)
     commands = [Inspect(("df", "-h", NodePath(store.path)))]
+    # this is empty if the mount point is unknown, or is the root, which takes too long to measure
     volume = _mount_point(store, disk)
     if volume:
         commands.append(Inspect(("du", "-axh", "-d", "1", NodePath(volume))))
@@ -389,6 +400,7 @@ def _few_inodes_finding(node: Node, store: Store, disk: Disk, full_percent: floa
         evidence=EvidenceEntry(node.name, store.path, "free inodes", f"{disk.free_files} of {disk.files}"),
         remedies=_make_room(node, severity, task, "where the most files are", commands),
         severity=severity,
+        # a change of a JetStream limit frees no inodes, so a finding on a limit must not hide this one
         is_independent=severity is Severity.ERROR,
     )
 
@@ -404,6 +416,7 @@ def _make_room(node: Node, severity: Severity, task: str, shown: str, commands: 
 
     After a failed write, a server keeps JetStream or a replica stopped. The remedy then ends with a restart.
     """
+    # this is a phrase on what the server has stopped, or empty
     stopped = _stopped_until_restart(node) if severity is Severity.ERROR else ""
     if not stopped:
         return Remedy(f"{task}; these commands show {shown}", on_each((node.name,), *commands))

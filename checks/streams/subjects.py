@@ -98,7 +98,8 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
         subjects = own_subjects(stream.config)
         if not subjects or retention.setting(stream.config, "no_ack"):
             continue  # it acknowledges nothing
-        # unknown services matter only if some stream acknowledges messages
+        # unknown services matter only if some stream acknowledges messages, so the first such stream reports the gaps,
+        # once
         yield from unreported_gaps
         unreported_gaps.clear()
         services = _services_on(subjects, services_by_account.get(stream.account, {}))
@@ -110,7 +111,10 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _index_services(servers: Mapping[str, Seen[JetStream]]) -> tuple[dict[str, _ServiceIndex], list[Gap]]:
-    """Return the services of all servers by account, and a gap for each server whose list is missing or incomplete."""
+    """Return the services of all servers by account, and a gap for each server whose list is missing or incomplete.
+
+    The services of an account are indexed by the first token of their subject: ``orders`` for ``orders.new``.
+    """
     services_by_account: dict[str, _ServiceIndex] = {}
     gaps = []
     for node, jetstream in sorted(servers.items()):
@@ -143,6 +147,7 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
     """Return the finding that a stream acknowledges requests to some services, or, without any, to Symphony's."""
     if services:
         service_subjects = list(dict.fromkeys(service.responder.subject for service in services))
+        # a declared responder is a NATS service or one of Symphony's; any other is only inferred from its traffic
         is_certain = any(service.responder.is_declared for service in services)
     else:
         service_subjects = [_SYMPHONY_SERVICES]
@@ -176,7 +181,9 @@ def _takes_requests(cluster: Cluster, stream: Stream, services: Sequence[_Servic
         subject=subject_of(stream),
         nodes=nodes,
         evidence=evidence,
+        # ``with_request`` adds the stream update that `fix` sends in place of the command
         remedies=(with_request(record_only, "update", stream, no_ack=True), change_subjects),
+        # ``None`` keeps the severity of the check, a warning
         severity=Severity.ERROR if is_certain else None,
     )
 
@@ -206,9 +213,11 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats consumer info STREAM CONSUMER` or `nats stream info STREAM` shows that messages arrive.
     """
     yield from delivery_gaps(cluster)
+    # a link is a mirror or a source, with its filters and the stream that it copies from, its origin
     links = Links(cluster)
 
     @cache
+    # the result is ``None`` if the subjects are unknown, and then no filter counts as unmatched
     def subjects_of(account: str, name: str) -> tuple[str, ...] | None:
         stream = cluster.stream(account, name)
         return links.subjects(stream) if stream is not None else None
@@ -261,7 +270,10 @@ def _mismatch_detail(filters: Sequence[str], stream: Stream, subjects: Sequence[
 
 
 def _consumer_finding(cluster: Cluster, reader: Reader, filters: Sequence[str], subjects: Sequence[str]) -> Finding:
-    """Return the finding on a consumer whose ``filters`` match none of the ``subjects`` of its stream."""
+    """Return the finding on a consumer whose ``filters`` match none of the ``subjects`` of its stream.
+
+    ``reader`` has the consumer, its stream, the node that has reported it, and its deliveries.
+    """
     consumer = reader.consumer
     remedies: list[Remedy] = []
     if reader.delivery.count:
@@ -286,12 +298,14 @@ def _consumer_finding(cluster: Cluster, reader: Reader, filters: Sequence[str], 
 def _add_subjects(cluster: Cluster, stream: Stream, filters: Sequence[str]) -> Iterator[Remedy]:
     """Yield the remedy that adds ``filters`` to the subjects of a stream, if a plain update can do that."""
     subjects = own_subjects(stream.config)
+    # the stream stores messages under other subjects than those on which it listens, so a longer list may not help
     stores_other_subjects = subjects != stored_subjects(stream.config)
     if stores_other_subjects:
         return
     new_subjects = (*subjects, *filters)
     # the command line splits subjects at commas; the other characters begin system subjects, wildcards and options
     has_special_subject = any("," in subject or subject[0] in "$*>-@" for subject in new_subjects)
+    # two streams of one account must not listen on the same subject
     if has_special_subject or _is_any_in_use(cluster, stream.account, filters):
         return
     remedy = Remedy(
@@ -300,6 +314,7 @@ def _add_subjects(cluster: Cluster, stream: Stream, filters: Sequence[str]) -> I
         condition="it was removed by mistake",
         preconditions=(login(cluster, stream.account),),
     )
+    # this adds the stream update that `fix` sends in place of the command
     yield with_request(remedy, "update", stream, subjects=new_subjects)
 
 
@@ -408,6 +423,7 @@ def _unserved_finding(
         remedies.append(
             Remedy("Allow the subject in cluster.permissions on every node", (), condition="nats.config has that block")
         )
+    # a stream with followers can elect a new leader, which subscribes again; a single replica needs a restart
     if stream.state is not None and stream.state.replicas:
         remedies.append(reconnect(cluster, stream, "subscribes"))
     else:
@@ -436,6 +452,7 @@ def _with_logged_cause(cluster: Cluster, stream: Stream, finding: Finding) -> Fi
     if not closed_on_leader:
         return finding
     remedies = finding.remedies
+    # the finding on a stream with a single replica has a restart already
     if stream.state is not None and stream.state.replicas:
         # the server can have closed the clients of followers too
         affected_nodes = dict.fromkeys(node for node, _ in closed)

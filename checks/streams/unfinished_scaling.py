@@ -44,12 +44,14 @@ def scaling_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
         scaling = mark_in(stream.config)
         if scaling is None:
             continue
-        if scaling.is_held:
+        was_interest_stream = scaling.is_held
+        if was_interest_stream:
             detail = "It has limits retention in place of interest retention, so it keeps acknowledged messages."
         elif stream.config.mirror or stream.config.sources:
             detail = "It may not follow its origin."
         else:
             detail = "Its consumers may have too few replicas."
+        # any node with the stream will do as the source of the evidence
         replica_nodes = sorted(stream.listed_by or stream.directories)
         parameters = (("account", stream.account), ("stream", stream.name))
         yield cluster_finding(
