@@ -61,12 +61,16 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     """Find the node at each address that any node is configured to connect to. ``probes`` are the greetings there.
 
     An address that cannot be resolved may be an alias of a known node, or the address of a further node.
+
+    The result has the routes that each node lists, the node at each resolved address (``targets``), the addresses at
+    which a further node is ``expected``, and the possible ``aliases`` of known nodes.
     """
     all_members = list(members)
     answering_names = {probe.value.server_name for probe in probes.values() if isinstance(probe, Seen)}
     listed: dict[str, tuple[Listed, ...]] = {}
     routes_by_node: dict[str, frozenset[str]] = {}
     listeners = []
+    # collect the routes that each node lists, and the port on which it listens for routes
     for member in all_members:
         if (routes := _listed_routes(member)) is not None:
             listed[member.node.name] = routes
@@ -75,15 +79,20 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
             listeners.append(listener)
     addresses = list(dict.fromkeys(route.address for route in chain.from_iterable(listed.values())))
 
+    # resolve the addresses by greetings and configurations, then add to ``targets`` those for which only one node is
+    # left
     targets, balancers = _resolve_directly(addresses, all_members, routes_by_node, listeners, probes)
     _resolve_by_elimination(addresses, targets, routes_by_node, listeners)
+    # an address that is still unresolved is another name of a known node, or else may be a further node
     aliases = alias_candidates(addresses, targets, routes_by_node, listeners, probes)
     possible_nodes = [address for address in addresses if address not in aliases and address not in balancers]
+    # an absent peer is in the meta group's state on disk, but is none of the ``members``
     expected = tuple(
         _addresses_of_further_nodes(possible_nodes, targets, routes_by_node, probes, _absent_peers(all_members))
     )
     explained = {*targets, *aliases, *(address for address, _ in expected)}
     unexplained = [address for address in addresses if address not in explained]
+    # any other address may be the route of a node to itself
     aliases |= self_route_candidates(unexplained, targets, routes_by_node, listeners, probes)
     return RouteMap(listed, targets, expected, aliases)
 
@@ -106,6 +115,8 @@ def _resolve_directly(
         if _is_balancer(address, target, routes_by_node, listeners, probes):
             balancers.add(address)
             target = None
+        # without a greeting, use the node whose route port fits the address, or else the node on that host if its
+        # nats.config has no usable route port
         target = (
             target
             or _node_by_configuration(address, addresses, routes_by_node, listeners)
@@ -148,6 +159,7 @@ def _route_listener(member: NodeDraft, answering_names: set[str]) -> Listener | 
     if isinstance(server, Seen) and server.value.cluster_port:
         host = server.value.cluster_host
         specific_host = None if host in ALL_INTERFACES else host
+        # ``None`` is the advertised address, which only nats.config shows
         return Listener(member.node.name, names, specific_host, server.value.cluster_port, None, has_answered)
     return None
 
@@ -171,12 +183,16 @@ def _is_balancer(
     """Tell whether an address is that of a load balancer, which has led the doctor to ``answering_node`` by chance.
 
     It is if it is the only route of all nodes, and its port or its host is not that of the server that answered.
+
+    ``probes`` has the greeting at each route address. ``listeners`` tell where each node listens for routes.
     """
     listener = next((listener for listener in listeners if listener.node == answering_node), None)
+    # the route of a single node proves nothing
     is_only_route_of_all = len(routes_by_node) != 1 and all(routes == {address} for routes in routes_by_node.values())
     if listener is None or not is_only_route_of_all:
         return False
     host, port = split(address)
+    # in its greeting, a server lists its own client addresses as HOST:PORT
     hosts_of_server = {url.rpartition(":")[0].strip("[]") for url in probes[address].get().connect_urls}
     return port != listener.port or host not in hosts_of_server
 
@@ -284,6 +300,10 @@ def _addresses_of_further_nodes(
     An address counts if a route port answers there, or if more than half of the nodes list it. Half of them are enough
     if its host is named like one of the ``absent_peers``, which are IDs: one lost route must not make a peer that is
     down look removed.
+
+    ``targets`` has the node at each address that is already resolved, and ``probes`` the greeting at each address. An
+    absent peer is a peer of the meta group that matches no known node. Its ID is a hash of its server name, so the host
+    name is hashed for the comparison.
     """
     route_lists = [routes for routes in routes_by_node.values() if routes]
     peers_with_address: set[str] = set()
@@ -307,6 +327,7 @@ def _addresses_of_further_nodes(
     for peer, spellings in listed_by_half.items():
         if peer not in peers_with_address:
             # a misspelt route must not make one peer two nodes, so only the most plausible spelling counts
+            # that is the one that shares most ports and domains with the addresses of the known nodes
             yield max(spellings, key=lambda address: _likeness(address, targets)), None
 
 

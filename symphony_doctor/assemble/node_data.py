@@ -76,6 +76,7 @@ def streams_of(
         why_incomplete = directories.lacking or node_data.unreadable(directories)
         on_disk = Seen(node_data.streams(directories.value), directories.where, why_incomplete)
     else:
+        # neither the server nor the disk was read, so keep the more helpful of the two reasons
         on_disk = better_reason(node.jetstream, directories)
     is_up = isinstance(running, Seen) and running.value.up
     has_other_sources = node_data.meta is not None or bool(node_data.listings)
@@ -91,6 +92,9 @@ def _with_placed_streams(
 
     The result is marked as incomplete if a listing has failed. Without the meta group's log, which names all streams,
     it is also incomplete if the disk was not fully read.
+
+    A listing is the response to STREAM.LIST for one account. The third argument of ``Seen`` is the reason why the value
+    is incomplete, or ``None``.
     """
     stored_streams = on_disk.value if isinstance(on_disk, Seen) else ()
     # of several entries for one stream, the last is the best
@@ -104,6 +108,7 @@ def _with_placed_streams(
         return Seen(streams, where, failed_listing)
     if isinstance(on_disk, Seen):
         return Seen(streams, on_disk.where, on_disk.lacking or failed_listing)
+    # only the listings are known, and ``on_disk`` is the reason why the disk was not read
     return Seen(streams, "STREAM.LIST", failed_listing or on_disk)
 
 

@@ -58,6 +58,8 @@ def unreachable_servers(files: Iterable[NodeFiles], answers: Iterable[ServerAnsw
             return account_by_server_name[server_name] in system_accounts
         return peer_id(server_name) in meta_peer_ids  # the peers of a meta group have one system account
 
+    # ``routed_as`` is the name of a server that was asked through a route. A request that timed out always counts; one
+    # without responders counts only if the server shares the system account.
     return frozenset(
         answered.routed_as
         for answered in all_answers
@@ -71,6 +73,7 @@ def fading_servers(nodes: Sequence[Node]) -> frozenset[str]:
     The connections to a host that drops all packets time out one by one. This shows it without the system account.
     """
     routes = list(chain.from_iterable(node.routes.value for node in nodes if isinstance(node.routes, Seen)))
+    # a route is a pool of connections; the largest pool in the cluster stands for a complete one
     full_pool_size = max((route.connections for route in routes), default=0)
     fully_connected = {route.remote_name for route in routes if route.connections == full_pool_size}
     lost_by_leader: set[str] = set()
@@ -81,6 +84,7 @@ def fading_servers(nodes: Sequence[Node]) -> frozenset[str]:
         # only the leader has contact with all peers; a server lists only the others
         is_view_of_leader = all(peer.name != view.leader for peer in view.replicas)
         if is_view_of_leader:
+            # ``active`` is the number of seconds since the leader's last contact with the peer
             lost_by_leader.update(peer.name for peer in view.replicas if peer.active > timing.LOST_QUORUM)
     return frozenset(lost_by_leader - fully_connected)
 
@@ -107,11 +111,14 @@ def server_state_of(
     """
     if (responding := _up_if_responding(node)) is not None:
         return responding
+    # "down" if the node's unit or container has no process, else ``None``
     no_process = _down_if_no_process(node)
+    # Step 1: if no connection could be tried, only the process and the log can show that the server is down.
     is_out_of_reach = _is_out_of_reach(node, route_probes) and server_name not in servers_with_working_route
     if not scope.network or is_out_of_reach:
         return no_process or _down_if_log_ends_fatally(node) or _why_unasked(node, scope)
 
+    # Step 2: the route port or a peer's route can show that the server is up.
     failures = [
         attempt
         for attempt in (node.greeting, *route_probes)
@@ -126,6 +133,7 @@ def server_state_of(
         if server_name in servers_taken_for_up and not hangs:
             return Seen(Running(up=True, how="another server has a route to it"), "ROUTEZ")
 
+    # Step 3: decide between down and unknown. An interrupted or timed-out connection leaves that open.
     if (inconclusive := _inconclusive_failure(node, failures)) is not None:
         return inconclusive
     if no_process is not None and not hangs:
@@ -133,9 +141,11 @@ def server_state_of(
     # the failures may be this machine's if it reaches no server, or only cannot resolve the node's names
     is_only_unresolved = bool(failures) and all(failure.reason is Reason.UNRESOLVED for failure in failures)
     if not does_any_server_answer or (is_only_unresolved and are_routes_unknown):
+        # then only a port that hangs or refuses the connection proves that the server is down
         return _state_by_closed_ports(node, failures, route_probes)
     if failures:
         return Seen(Running(up=False, how=failures[0].why, hangs=hangs), failures[0].where)
+    # no connection was tried, as the address is unknown; only the lack of routes to the server can show its state
     return scope.no_greeting if are_routes_unknown else _state_without_route(node)
 
 
@@ -187,6 +197,7 @@ def still_loading(node: Node) -> Seen[Running] | None:
     has_process = isinstance(node.disk_waits, Seen)  # these are read from the running process
     if not isinstance(node.log, Seen) or not has_process:
         return None
+    # skip the logs of a server that has stopped, or has ended with a fatal error and is not starting again
     ongoing_logs = (log for log in node.log.value if not log.stopped and (log.fatal is None or log.fatal.is_starting))
     loading_logs = [log for log in ongoing_logs if log.loading]
     if not loading_logs:
@@ -226,11 +237,13 @@ def _state_by_closed_ports(
     Only a port that hangs or refuses the connection then proves that it is down. Otherwise the state is unknown.
     """
     hung_port = next((failure for failure in failures if failure.reason is Reason.NO_RESPONSE), None)
-    # a firewall does not accept a connection, but an address that was only given may be a load balancer's
+    # A port that accepts a connection and then hangs is not a firewall's. But if the node is known only from a given
+    # NATS address, that address may be a load balancer's.
     is_only_an_address = node.known_from == ("nats",)
     if hung_port is not None and not is_only_an_address:
         return Seen(Running(up=False, how=hung_port.why, hangs=True), hung_port.where)
     if failures and all(failure.reason is Reason.REFUSED for failure in failures):
+        # a refusal on loopback may only mean that the node's directory is a copy from another machine
         closed_port = _conclusive_refusal(node, failures, route_probes)
         if closed_port is not None:
             return Seen(Running(up=False, how=closed_port.why), closed_port.where)
@@ -247,10 +260,13 @@ def _conclusive_refusal(
     only if the node has a unit here, if a server of this machine wrote its log, or if its log ends with a stop.
     """
     logs = node.log.value if isinstance(node.log, Seen) else ()
+    # an original log was written by a server on this machine; ``route_probes`` are the attempts at the node's route
+    # addresses
     was_logged_here = bool(route_probes) and all(log.is_original for log in logs)
     logs_confirm = bool(logs) and (was_logged_here or all(log.stopped for log in logs))
     if isinstance(node.instance, Seen) or logs_confirm:
         return refusals[0]
+    # otherwise only a refusal at a route address that is not loopback counts
     on_other_hosts = (
         probe for probe in route_probes if isinstance(probe, Missing) and not _LOOPBACK.match(probe.where)
     )

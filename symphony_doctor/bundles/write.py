@@ -90,10 +90,12 @@ def clean(files: Iterable[BundleFile], secrets: Secrets) -> tuple[list[BundleFil
 
 def _masked_file(file: BundleFile, name: str, secrets: Secrets) -> BundleFile | None:
     """Return a file under the new ``name``, with all secrets masked; ``None`` if it must be left out of the bundle."""
+    # the origin is the note on where the file came from
     origin, _ = secrets.clean(file.origin)
     is_profile = name.endswith(pprof.SUFFIX)
     texts = pprof.texts_of(file.content) if is_profile else file.content
     _register_evident_secrets(texts, secrets)
+    # a secret that could be an ordinary word is not searched for
     if not secrets.leaks(file.content, words=False):
         is_unchanged = name == file.name and origin == file.origin
         return file if is_unchanged else BundleFile(name, file.content, origin)
@@ -101,10 +103,12 @@ def _masked_file(file: BundleFile, name: str, secrets: Secrets) -> BundleFile | 
         return None  # masking would break the lengths in this binary format
 
     extension = name.rpartition(".")[2]
+    # JSON and HTML escape their texts, so the masking must know the form
     form = _FORMS.get(extension, Form.PLAIN)
     text, _ = secrets.clean(file.content.decode("utf-8", "replace"), form)
     # a second pass finds something only if the masking itself has produced the text of a secret
     _, remaining_count = secrets.clean(text, form)
+    # such a file is left out, except for snapshot.json, which has the evidence itself
     if remaining_count and name != SNAPSHOT:
         return None
     return BundleFile(name, text.encode("utf-8", "backslashreplace"), origin)
@@ -116,14 +120,16 @@ def _register_evident_secrets(content: bytes, secrets: Secrets) -> None:
     Their form shows that they are secrets, even if this run has not read them from a configuration.
     """
     text = content.decode("utf-8", "replace")
+    # a fast test for anything that its form alone shows to be a secret
     if not secret_values.may_stand_alone(text):
         return  # as nearly always
     for span in secret_values.find(text):
         secret = text[span.start : span.end]
         is_jwt = secret.startswith("eyJ")
         if span.kind in _EVIDENT_SECRETS or is_jwt:
+            # the call registers the secret; its result is not needed
             secrets.fingerprint(secret)
-            # in JSON its lines end with an escape
+            # in JSON, the lines of a private key end with an escape, so register the unescaped form too
             secrets.fingerprint(secret.replace("\\n", "\n"))
 
 
@@ -140,6 +146,7 @@ def _masked_name(name: str, secrets: Secrets, used_names: set[str]) -> str:
     stem, dot, extension = candidate.rpartition(".")
     number = 2
     while candidate in used_names or not is_safe_name(candidate):
+        # no number has helped, so give up the name
         if number > _MAX_NAME_NUMBER:
             return f"file-{len(used_names)}.{extension}"
         candidate = f"{stem}-{number}{dot}{extension}"

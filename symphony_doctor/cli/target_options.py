@@ -70,13 +70,17 @@ def _read_target(**options: Any) -> Target:  # noqa: ANN401 - the fields of the 
 
 
 def _has_local_node(target: Target) -> bool:
-    """Tell whether a command will read a node on this machine, so that ``--sudo`` must make the doctor root."""
+    """Tell whether a command will read a node on this machine, so that ``--sudo`` must make the doctor root.
+
+    The options decide first, and then the inventory. If neither names a node, this machine is searched for one.
+    """
     if target.local or target.docker is not None or any(map(is_local_node, target.nodes)):
         return True
     names_only_other_places = target.nodes or target.kubernetes is not None or target.login.servers or target.bundles
     if names_only_other_places:
         return False
     is_inventory_unreadable = target.inventory is not None and not os.access(target.inventory, os.R_OK)
+    # the nodes of that inventory are unknown before the doctor is root
     if is_inventory_unreadable:
         return has_node_here()
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory, is_quiet=True)

@@ -71,7 +71,11 @@ def last_second(context: click.Context, option: click.Parameter, text: str | Non
 
 
 def join_pasted_times(arguments: Sequence[str]) -> list[str]:
-    """Return a command line in which a time that was pasted without quotes is one argument."""
+    """Return a command line in which a time that was pasted without quotes is one argument.
+
+    For example, ``--since 2026-12-30 14:05`` gives the arguments ``--since`` and ``2026-12-30 14:05``. Arguments after
+    ``--`` stay as they are.
+    """
     joined = list(arguments)
     position = 0
     while position < len(joined) and joined[position] != "--":
@@ -80,6 +84,7 @@ def join_pasted_times(arguments: Sequence[str]) -> list[str]:
             # the time begins in the same argument with --since=2026-12-30, else in the next one
             start = position if equals else position + 1
             words = [value, *joined[start + 1 :]] if equals else joined[start:]
+            # this is the number of leading words that form one time
             word_count = _words_of_time(words[:_MAX_WORDS])
             if word_count > 1:
                 end = start + word_count

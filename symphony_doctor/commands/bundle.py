@@ -191,8 +191,10 @@ def verify(file: Path) -> int:
     from symphony_doctor.sources.bundle import read_bundle
 
     suspects: list[str] = []
+    # this raises if the bundle is damaged; the callback adds the possible secrets of each file to ``suspects``
     bundle = read_bundle(file, partial(_search_for_secrets, suspects=suspects))
-    # a stream may be called `token=orders`: its name is shown everywhere, and hides nothing
+    # A stream may be called `token=orders`: its name is shown everywhere, and hides nothing. Such names are known only
+    # after the first pass, so search again without them.
     if suspects and (harmless_names := _names_like_secrets(bundle)):
         suspects = []
         read_bundle(file, partial(_search_for_secrets, suspects=suspects, ignored_names=harmless_names))

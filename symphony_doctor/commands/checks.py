@@ -92,6 +92,7 @@ def explain(code: str, checks_directories: tuple[Path, ...]) -> None:
         click.echo(f"  {doctor_line('why', error_text)}")
         return
     loaded = load_checks(checks_directories)
+    # select by the code, and ignore nothing; a family such as CF selects several checks
     chosen = choose(Loaded(loaded.catalogue, loaded.broken), [code], [])
     width = min(100, shutil.get_terminal_size().columns)
     click.echo("\n\n".join(explain_check(check, width=width) for check in chosen))
@@ -124,10 +125,12 @@ def new(code: str, name: str | None, directory: Path | None, built_in: bool) -> 
     if built_in and directory is not None:
         raise UsageError("Use either --built-in or --checks-dir, not both")
     if built_in:
+        # a built-in check goes into the source tree in the current directory; the catalogue shows which codes are taken
         check_file, test_file = write_built_in(Path(), code, name, load_checks(()).catalogue)
         directory_option = ""
     else:
         directory = directory or Path("rules")
+        # load the checks of the directory as well, if there are any, so that their codes count as taken
         has_checks = directory.is_dir() and any(directory.glob("*.py"))
         existing = load_checks((directory,) if has_checks else ())
         check_file, test_file = write_in_directory(directory, code, name, existing.catalogue)

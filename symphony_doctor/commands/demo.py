@@ -105,6 +105,7 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
 
     users = tuple(creds_file(lab.credentials_of(account.name)) for account in lab.keys.users)
     repair_options = RepairOptions(yes=True, journal=lab.root / "journal", credentials=users)
+    # the session has the access to the cluster and the dialogue with the user
     session = open_session(request, repair_options, checks)
     # the messages of the repair belong to the demonstration, on standard output
     session = session.at(dialogue=replace(session.dialogue, err=click.echo))
@@ -113,7 +114,8 @@ async def _repair(lab: Lab, request: Request, checks: tuple[Check, ...]) -> bool
     await repair.run_round(report)
     for outcome in repair.outcomes:
         step = outcome.planned.step
-        if step.waits:  # for a restart
+        needs_restart = step.waits
+        if needs_restart:
             await lab.restart_node(step["node"])
     return bool(repair.outcomes)
 

@@ -156,6 +156,7 @@ def stop(node: str, directory: Path) -> None:
 
     with _lab_lock(directory):
         lab = Lab.open(directory)
+        # NODE can be a name or the node's directory; one that is not a node of the lab is ignored
         name = Path(node).name
         if any(member.address.name == name for member in lab.state.nodes):
             asyncio.run(lab.stop_node(name))
@@ -177,6 +178,7 @@ def down(directory: Path, keep: bool) -> None:
     asyncio.run(lab.stop())
     if not keep:
         shutil.rmtree(lab.root, ignore_errors=True)
+        # errors were ignored so that as much as possible is removed; a mount point is one cause of a remainder
         if lab.root.exists():
             mount_point = next((path for path in lab.root.rglob("*") if path.is_mount()), None)
             advice = f"Unmount {mount_point}, then run" if mount_point else "Run"

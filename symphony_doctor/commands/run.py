@@ -389,6 +389,7 @@ def diagnose(
     With ``say_on_stdout``, a repair prints its plan and its progress to standard output.
     """
     _check_options(request, reporting, watching, options, fix=fix)
+    # the commands that the report prints must load the same directories of checks
     carry_checks(reporting.checks_directories)
     loaded = load_checks(reporting.checks_directories, request.judging)
     check_codes, finding_ids = _parse_selection(reporting.selected, fix=fix)
@@ -453,24 +454,31 @@ class _Diagnosis(Struct, frozen=True):
         )
 
     def repair(self, options: RepairOptions, *, say_on_stdout: bool) -> int:
-        """Diagnose and repair the cluster, write the report of its new state, and return the exit status."""
+        """Diagnose and repair the cluster, write the report of its new state, and return the exit status.
+
+        ``say_on_stdout`` means that the messages of the repair go to standard output. The exit status comes from the
+        report of the selected checks, also if a report of all checks is shown.
+        """
         from symphony_doctor.workflows.fix.repair import diagnose_and_repair
         from symphony_doctor.workflows.sessions import open_session
 
         reporting = self.reporting
-        problems = not_loaded(self.loaded)
+        load_errors = not_loaded(self.loaded)
         session = open_session(
-            self.request, options, self.loaded.checks, problems, secrets=self.secrets, is_json=not say_on_stdout
+            self.request, options, self.loaded.checks, load_errors, secrets=self.secrets, is_json=not say_on_stdout
         )
         # a person gets the final report of all checks, not only of those that were selected for the repair
         is_for_person = reporting.format_ == "terminal" and reporting.output is None
+        # an empty selection stands for all checks that are not ignored
         shown_checks = choose(self.loaded, (), codes(reporting.ignored)) if is_for_person else ()
         plugins = providers(reporting.checks_directories)
         wait = reporting.wait or 0.0
         result = run_interruptible(diagnose_and_repair(session, self.checks, plugins, wait, shown=shown_checks))
+        # without that full report, only the verdict follows the messages of the repair
         needs_only_verdict = result.shown is None and say_on_stdout and not reporting.verbose
         if needs_only_verdict:
             reporting = replace(reporting, quiet=True)
+        # each report records whether it covers only some of the checks
         report = self._mark_if_narrowed(result.report)
         shown_report = self._mark_if_narrowed(result.shown) if result.shown else None
         return reporting.finish(report, self.secrets, has_failed_repair=result.has_failed, shown=shown_report)

@@ -71,12 +71,16 @@ def _complaint(**options: str | None) -> Complaint:
     """Return a complaint about the objects that options such as ``--bucket`` name.
 
     Raises ``UsageError`` for an invalid name, a secret in the place of a name, and options that exclude each other.
+
+    A complaint is the request that `why` follows. The options arrive with the prefix ``of_``, such as ``of_bucket``.
     """
     names = {key.removeprefix("of_"): name for key, name in options.items() if name is not None}
     for kind, name in names.items():
         if has_secret(name):
             raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
+        # unless its kind has a pattern of its own, a name has no spaces, dots or wildcards
         pattern = _NAME_PATTERNS.get(kind, r"[^\s.*>]+")
+        # a name may take a quarter of the longest error text
         is_valid = len(name) <= LONGEST // 4 and name.isprintable() and re.fullmatch(pattern, name)
         if not is_valid:
             rule = _NAME_RULES.get(kind, _DEFAULT_NAME_RULE)
@@ -121,9 +125,8 @@ class _Presentation(Struct, frozen=True):
 def _error_text(arguments: tuple[str, ...], *, has_names: bool) -> str:
     """Return the error that the user asks about: the arguments, or standard input for ``-``.
 
-    A pipe is also read if the command has neither arguments nor names. Raises ``UsageError`` if the input is too
-    large,
-    or is empty after ``-``.
+    A pipe is also read if the command has neither arguments nor names, which are options such as ``--stream``.
+    Raises ``UsageError`` if the input is too large, or is empty after ``-``.
     """
     is_piped = sys.stdin is not None and not sys.stdin.isatty()
     asks_for_stdin = arguments == ("-",)
@@ -207,7 +210,9 @@ def command(
 
     if as_user is not None and has_secret(str(as_user)):
         raise UsageError(f"--as: {MASK} is a seed or a JWT, not a path. {_USE_A_FILE}")
+    # this collects the secrets that the run meets, so that they can be masked in the output
     secrets = new_secrets()
+    # the complaint is the request to follow: the error text, and the ``names`` of its account, stream or subject
     complaint = _read_complaint(error_arguments, names, has_user=as_user is not None)
     warn_of_plain_text(presentation.output, presentation.format_, _FORMATS)
     if presentation.output is not None:
@@ -216,6 +221,7 @@ def command(
     try:
         request = request_of(target)
     except NoClusterError:
+        # without a cluster, explain the error text, and then still report that no cluster was given
         if complaint.error:
             _explain(complaint, presentation, secrets)
         raise
@@ -229,6 +235,7 @@ def command(
     redacted_complaint = replace(result.complaint, error=secrets.redact(result.complaint.error))
     result, masked_count = secrets.clean_value(replace(result, complaint=redacted_complaint))
     if presentation.format_ == "terminal" and presentation.output is None:
+        # at a terminal, `fix` asks for permissions itself, so the offered commands omit those options
         result = replace(result, report=for_this_reader(result.report))
     render_screen = partial(to_screen, result, verbose=presentation.verbose)
     presentation.write(render_screen, partial(to_document, result), secrets, masked_count)
@@ -237,6 +244,7 @@ def command(
     threshold = Severity[fail_on.upper()]
     has_failed_link = result.answer.failed is not None and threshold <= Severity.ERROR
     status = exit_status(result.report, threshold, has_failed_repair=has_failed_link)
+    # no link has failed, but the doctor could not prove that the request works
     if status == 0 and result.answer.is_unproven:
         return UNPROVEN
     return status

@@ -64,6 +64,7 @@ async def tls_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNode]) -> l
     async def stays_missing(path: str) -> bool:
         return path not in copied_paths and not await node.shell.exists(path)
 
+    # a nats.config that cannot be parsed names no further files
     with suppress(FormatError):
         for certificate in settings_of(node.config).certificate_files:
             path = node.shell.data_path(certificate.path)
@@ -114,6 +115,8 @@ async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNo
     for peer in peers:
         if tls_peer := await _read_node(peer):
             tls_peers[peer.name] = tls_peer
+    # ``sources`` names, for each faulty file, the node that has a good one; ``instruction`` is set if only the operator
+    # can supply it
     repair = tls_repair(tls_node, list(tls_peers.values()), time.time())
     if repair.instruction:
         raise CertificateNeeded(repair.instruction)
@@ -125,10 +128,12 @@ async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNo
         path_on_peer = {name: file.path for name, file in files_of_peers.items() if file}
         noun = _NOUNS[setting]
         if source == node.name:
+            # the file itself is good, so there is no source shell, and only its owner changes
             copy = FileCopy(path, None, path, node.user, f"give the {noun} to the user that runs Symphony")
         else:
             description = f"copy the shared {noun} from {source}, with its owner and mode"
             copy = FileCopy(path, shells[source], path_on_peer[source], node.user, description)
+        # the server's user can make nats.config or a link name any file of root, which the doctor must not overwrite
         if not await _may_replace(node.shell, path, list(path_on_peer.values())):
             raise CertificateNeeded(f"{path} leads out of the directory of {node.name}. By hand, {copy.description}")
         copies.append(copy)
@@ -165,6 +170,7 @@ async def _read_file(node: ConfiguredNode, path: str, *, is_key: bool) -> RawFil
     A private key never crosses SSH: only its public key is read.
     """
     shell = node.shell
+    # the script prints nothing for an absent file; else its owner and mode, then "readable" if the doctor can read it
     status = await shell.run(_STATUS, path, what=f"check {path}")
     if not status:
         return RawFile(path, Condition.ABSENT)

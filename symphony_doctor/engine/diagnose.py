@@ -63,6 +63,7 @@ def diagnose(
     check. ``judging`` has the operator's thresholds and mutes. ``surroundings`` decide how commands are written, and
     ``ineffective`` lists the remedies that `fix` has applied in vain.
     """
+    # where a check requires it, a finding counts only if it persists between the samples
     outcomes = run_lasting(checks, cluster, deadline=deadline, parameters=judging.parameters)
     return report_of(
         outcomes, cluster, problems=problems, judging=judging, surroundings=surroundings, ineffective=ineffective
@@ -83,7 +84,11 @@ def report_of(
 
     The findings are grouped by cause, lose their unsafe remedies, are muted if the operator asks for it, and get
     their commands written out. If there is a ``later`` sample, that one decides which remedies are safe.
+
+    ``problems`` are errors outside the checks. ``judging`` has the operator's thresholds and mutes. ``surroundings``
+    decide how commands are written, and ``ineffective`` lists the remedies that `fix` has applied in vain.
     """
+    # report a fault of a file that several pods share only once, and drop catch-all findings that others explain
     outcomes = without_explained(merge_shared_files(outcomes, cluster), cluster)
     checks = tuple(outcome.check for outcome in outcomes)
     results = tuple(outcome.result for outcome in outcomes)
@@ -111,7 +116,9 @@ def report_of(
         reviewed = (with_earlier_attempts(reported, cluster, ineffective) for reported in report.findings)
         report = replace(report, findings=tuple(reviewed))
     report = mute(report, checks, judging.mutes)
+    # a blocked remedy refers to the finding that must be repaired first
     report = with_waits(report)
+    # findings that need the same restart share it
     report = share_restart(report)
     report = replace(report, findings=with_pending_edits(report.findings, cluster))
     return _with_rendered_remedies(report, Renderer(cluster, surroundings))
@@ -151,6 +158,7 @@ def _unreported_refusal(cluster: Cluster, results: Iterable[CheckResult]) -> tup
     for result in results:
         if any(gap.missing.reason in _REFUSALS for gap in result.gaps):
             return ()
+    # these are the attributes of a node that come from queries to NATS
     kinds_from_nats = dict(_SOURCES)["nats"]
     evidence: list[object] = []
     for node in cluster.nodes:
@@ -188,6 +196,7 @@ def _coverage_of_node(node: Node) -> NodeCoverage:
     """Return the sources, such as files or logs, that gave evidence about a node, and the reads that failed."""
     read_sources = []
     failures = []
+    # ``kinds`` are the attributes of a node that come from this source
     for source, kinds in _SOURCES:
         evidence = [getattr(node, kind) for kind in kinds]
         # inferred evidence does not prove that its source was read: an ordinary account sees routes, too
@@ -196,5 +205,6 @@ def _coverage_of_node(node: Node) -> NodeCoverage:
         missing_items = (item for item in evidence if isinstance(item, Missing))
         failures += [f"{source}: {item.why}" for item in missing_items if item.state not in _NOT_FAILURES]
     config_path = node.nats_config.where if node.nats_config.where.endswith("nats.config") else ""
+    # a Docker container also has a ``pod``, but no namespace
     is_pod = isinstance(node.pod, Seen) and bool(node.pod.value.namespace)
     return NodeCoverage(node.name, tuple(read_sources), tuple(dict.fromkeys(failures)), config_path, is_pod)

@@ -62,18 +62,23 @@ def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffecti
 
     The detail then names the attempt and the server's last error. The untried remedies come first, and the tried ones
     are left to the operator.
+
+    ``ineffective`` has the time of each failed attempt, by the ID of the finding and then by a key for the remedy and
+    the circumstances. As an exception, the remedies stay as they are if all nodes are down and the last attempt has
+    acted on a server, for example by a start.
     """
     time_by_attempt = ineffective.get(reported.id)
     if not time_by_attempt:
         return reported
     finding = reported.finding
+    # the time is empty for a remedy that was not tried in the present circumstances
     applied_at = {
         remedy: time_by_attempt.get(attempt_key(reported, remedy, cluster), "") for remedy in finding.remedies
     }
-    tried = [remedy for remedy in finding.remedies if applied_at[remedy]]
-    if not tried:
+    tried_remedies = [remedy for remedy in finding.remedies if applied_at[remedy]]
+    if not tried_remedies:
         return reported
-    last_tried = max(tried, key=lambda remedy: applied_at[remedy])
+    last_tried = max(tried_remedies, key=lambda remedy: applied_at[remedy])
     nodes = _nodes_of(reported, cluster)
     detail = _detail_with_attempt(finding.detail, last_tried, applied_at[last_tried], nodes)
     reported = replace(reported, finding=replace(finding, detail=detail))
@@ -81,7 +86,7 @@ def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffecti
     is_worth_repeating = all(node.is_down for node in nodes) and any(step.operation for step in last_tried.procedure)
     if is_worth_repeating:
         return reported
-    return reported.with_remedies((*_next_remedies(finding, tried), *map(_only_by_hand, tried)))
+    return reported.with_remedies((*_next_remedies(finding, tried_remedies), *map(_only_by_hand, tried_remedies)))
 
 
 def _detail_with_attempt(detail: str, remedy: Remedy, applied_at: str, nodes: list[Node]) -> str:
@@ -108,7 +113,7 @@ def _next_remedies(finding: Finding, tried: list[Remedy]) -> list[Remedy]:
     lacks_harmless_remedy = not remedies or remedies[0].risk is Risk.DESTRUCTIVE
     if finding.nodes and lacks_harmless_remedy:
         title = f"Look for the cause in the log of {join_names(finding.nodes)}"
-        remedies.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(200))))
+        remedies.insert(0, Remedy(title, (), procedure=on_each(finding.nodes, ReadLog(lines=200))))
     return remedies
 
 

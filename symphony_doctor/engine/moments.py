@@ -44,7 +44,10 @@ def _moments_of_node(node: Node) -> Iterator[Moment]:
 
 
 def _moments_of_log(node: str, log: Log) -> Iterator[Moment]:
-    """Yield the start, the quorum changes, the stop, the complaints and the fatal error that a log contains."""
+    """Yield the start, the quorum changes, the stop, the complaints and the fatal error that a log contains.
+
+    The complaints are the log's ``events``: lines of one kind, with their count.
+    """
     time_by_kind = {
         MomentKind.STARTED: log.started_at,
         MomentKind.QUORUM_REACHED: log.quorum_at,

@@ -20,6 +20,8 @@ def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tupl
     """Add the rebuild of a node's files as a remedy, to the findings about files that no single edit can repair.
 
     A finding about several such nodes gets the rebuild of only one. Findings about TLS then get their own remedies.
+
+    A rebuild derives the node's configuration files from those of its peers.
     """
     file_findings = [item for item in findings if _shows_damaged_settings(item)]
     rebuild_by_id: dict[str, Remedy] = {}
@@ -28,6 +30,7 @@ def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tupl
         node_findings = [item for item in file_findings if node.name in item.finding.nodes]
         if not node_findings or not _needs_rebuild(cluster, node, node_findings):
             continue
+        # this is ``None`` if the node cannot be rebuilt
         remedy = rebuild(cluster, node)
         if remedy is not None:
             for item in node_findings:

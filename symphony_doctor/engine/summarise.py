@@ -71,6 +71,9 @@ def _insert_summaries(
     """Move each summarised finding, with all that it explains, below its summary.
 
     In ``findings`` and in the result, each root cause is directly followed by all that it explains.
+
+    A tree is such a root cause with the findings that follow it. The members of one summary join a single tree, which
+    begins with the summary and stands where the first of them stood.
     """
     tree_by_root_id: dict[str, list[ReportedFinding]] = {}
     current_tree: list[ReportedFinding] = []
@@ -80,6 +83,7 @@ def _insert_summaries(
             current_tree = tree_by_root_id.setdefault(summary.id, [summary])
             current_tree.append(replace(item, cause=summary.id))
             continue
+        # the very first finding begins a tree even if it has a cause
         begins_tree = item.cause is None or not tree_by_root_id
         if begins_tree:
             current_tree = tree_by_root_id.setdefault(item.id, [])
@@ -147,7 +151,11 @@ def _new_group(members: list[ReportedFinding], nodes: tuple[str, ...]) -> _Group
 
 
 def _summary(group: _Group, account_names: dict[str, str]) -> ReportedFinding:
-    """Return the one finding that stands for a group. Its title counts the members, and names what they share."""
+    """Return the one finding that stands for a group. Its title counts the members, and names what they share.
+
+    The ``members`` of the group are findings of one check, and its ``others`` are related findings of other checks. A
+    title is, for example, ``12 streams have no leader on node2``; ``symptom`` is the text after the number.
+    """
     first = group.members[0]
     all_findings = (*group.members, *group.others)
     title = f"{len(group.members):,} {first.symptom}"
@@ -172,6 +180,7 @@ def _summary(group: _Group, account_names: dict[str, str]) -> ReportedFinding:
     # a single finding of the check can have the same subject, and must not get the same ID
     subject_for_id = replace(subject, kind=f"summary of {subject.kind}")
     summary_id = finding_id(first.code, replace(finding, subject=subject_for_id))
+    # the summary keeps the check and the severity of its first member; without a symptom, it is not summarised again
     return replace(first, id=summary_id, finding=finding, symptom="", is_summary=True)
 
 
@@ -194,12 +203,16 @@ def _summary_remedies(members: Sequence[ReportedFinding]) -> Iterator[Remedy]:
     """Yield the remedies of a summary: one with the requests for all members, or else those of one member.
 
     A remedy that not all members have gets a follow-up, which says that it repairs only that member.
+
+    A summary is one finding that stands for many similar ones, its ``members``. If their remedies only send requests to
+    NATS, they are merged into one.
     """
     if (merged_remedy := _merged_request_remedy(members)) is not None:
         yield merged_remedy
         return
     findings = [member.finding for member in members]
-    # of the findings that share a restart, only one has it
+    # If several findings need the same restart, only one of them keeps that step. Prefer it, because its remedy is
+    # complete.
     example = next(filter(_has_shared_restart, findings), findings[0])
     follow_up = f"Apply the remedy of each related finding: this one is only for {example.subject.name}"
     for remedy in example.remedies:
@@ -235,6 +248,7 @@ def _merged_request_remedy(members: Sequence[ReportedFinding]) -> Remedy | None:
     if not remedies or are_all_same or len(remedies) > _MAX_REQUESTS:
         return None
     merged = _merge_remedies(remedies)
+    # the merged remedy covers only some findings, so its follow-up names them
     if len(requests) < len(members):
         names = first_few((subject.name for subject in requests), _MAX_NAMED_OBJECTS)
         return replace(merged, follow_ups=(*merged.follow_ups, f"Diagnose again: this is only for {names}"))

@@ -18,10 +18,12 @@ _ELSEWHERE: Final = Missing.of(Reason.NO_DIRECTORY)
 def verified_of(cluster: Cluster) -> Verified | None:
     """Sum up the stored replicas that `verify` has read on all nodes. Return ``None`` if it was not requested."""
     stores = {node.name: node.stored_copies.value for node in cluster.nodes if isinstance(node.stored_copies, Seen)}
+    # a diagnosis reads some replicas too; only the results of `verify` are marked as requested, with the stream names
     request = next((store for store in stores.values() if store.is_requested), None)
     if request is None:
         return None
     all_replicas = list(chain.from_iterable(store.copies for store in stores.values()))
+    # ``unverified`` is the reason why a replica could not be read
     read_replicas = [replica for replica in all_replicas if replica.unverified is None]
     read_nodes = []
     for name, store in stores.items():
@@ -33,6 +35,7 @@ def verified_of(cluster: Cluster) -> Verified | None:
         copies=len(read_replicas),
         size=sum(replica.size for replica in read_replicas),
         unchecked=sum(replica.unchecked for replica in read_replicas),
+        # the replicated streams of which a replica was read, but not compared with another
         alone=_count_uncompared_streams(cluster, read_replicas),
         skipped=_skipped_streams(cluster, request.names, all_replicas),
     )
@@ -58,7 +61,9 @@ def _skipped_streams(
     streams_on_disk = {(replica.account, replica.stream) for replica in replicas}
     for stream in cluster.streams:
         if is_named(stream.name, requested_names) and (stream.account, stream.name) not in streams_on_disk:
+            # its files are on a node that was not read, or it has memory storage and no files
             reason = _ELSEWHERE if stream.config.is_file else _IN_MEMORY
             skipped.append((stream.account, stream.name, reason))
+    # an account without a known name is shown by the start of its key
     with_names = ((account_name(cluster, account) or account[:8], name, reason) for account, name, reason in skipped)
     return tuple(dict.fromkeys(with_names))

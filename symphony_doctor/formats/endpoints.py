@@ -23,6 +23,7 @@ def parse_endpoint(text: str, default_scheme: str = "https") -> Endpoint | None:
     protocol, tls, default_port = scheme
     port = int(url["port"] or default_port)
     path = url["path"] or ""
+    # only the path of a WebSocket is kept exactly as it is written
     if protocol is not Protocol.WEBSOCKET:
         path = path.rstrip("/")
     is_port_valid = 0 < port <= _LAST_PORT

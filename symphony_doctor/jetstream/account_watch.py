@@ -37,11 +37,13 @@ class UpdateWatch:
         A request of the doctor only proves that the watch works. A valid update cancels an earlier deletion.
         """
         text = message.data.strip()
+        # ``own`` has the payloads that the doctor has sent itself
         if text in self.own:
             self.has_echo = True
             return
         if self.account not in named_accounts(text):
             return
+        # the payload is a request to delete accounts, or on any other subject the new JWT of an account
         if message.subject == DELETE:
             self.deletion = text
             self.has_news = True
@@ -51,7 +53,7 @@ class UpdateWatch:
             jwt = decode(text, kind="account")
             if jwt.signature_valid:
                 self.updates.append(jwt)
-                self.deletion = b""
+                self.deletion = b""  # no deletion is pending
                 self.has_news = True
 
     async def catch_up(self) -> None:

@@ -58,6 +58,7 @@ async def connect(
     is_rejected = False
     for endpoint in endpoints:
         async with contextlib.AsyncExitStack() as stack:
+            # a pod is reached through a forwarded port, which closes with ``stack``
             reachable_endpoint = await _forward_if_pod(endpoint, seconds, stack)
             if isinstance(reachable_endpoint, Missing):
                 failures_by_reason[reachable_endpoint.why] = reachable_endpoint.why
@@ -68,8 +69,9 @@ async def connect(
                 async with asyncio.timeout(seconds):
                     await client.connect(**_connect_options(reachable_endpoint, login, seconds, own_user))
                     await client.flush(int(seconds) + 1)  # the INFO with the user's limit follows the first PONG
-                    is_supplied_by_operator = login.made is None
+                    is_supplied_by_operator = login.made is None  # not made by the doctor from a seed
                     if is_supplied_by_operator and login.account is not None:
+                        # this raises if the user belongs to another account than the expected one
                         await _check_account(JetStream(client, seconds), login)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
                 cause = client.server_error or error
@@ -77,6 +79,7 @@ async def connect(
                 failures_by_reason.setdefault(reason, f"{endpoint.address}: {reason}")
                 is_rejected = is_rejected or is_rejection(cause)
                 continue
+            # a short login timeout must not shorten the wait for later responses
             yield JetStream(client, max(seconds, RESPONSE))
             return
     error_type = LoginRejected if is_rejected else RepairRefused

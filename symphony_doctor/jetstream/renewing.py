@@ -66,8 +66,10 @@ async def connect_renewing(
             return successor.nats
 
         client = await log_in(login)
+        # the client calls ``reconnect`` through this when a request finds its connection closed
         renewal = Renewal(client.nats, reconnect)
         try:
             yield replace(client, renewal=renewal)
         finally:
+            # no request may reconnect once the block has ended
             renewal.is_over = True

@@ -74,9 +74,11 @@ async def snapshot(
             await subscription.aclose()
             inbox = await subscription.enter_async_context(client.inbox(subject))
             body = {"deliver_subject": inbox.subject, "chunk_size": chunk_size, **options}
+            # ``patience=0`` turns off the client's own retries, which would reuse the inbox
             head = await client.read(subject, Head, body, patience=0)
             return head, _receive_chunks(client, inbox)
 
+        # PATIENCE is the number of seconds for all attempts
         yield await retry(start, poll(PATIENCE), retried_codes)
 
 
@@ -128,8 +130,11 @@ async def upload(
         except (ValueError, TypeError) as error:
             raise RequestFailed(f"its archive is not valid: {error}") from None
         start = BytesIO(rewritten_start)
+        # this request creates the stream, and returns the subject to which the chunks go
         response = await patient_client.change(f"$JS.API.STREAM.RESTORE.{name}", _Upload, Head(head.config, counters))
         try:
+            # send the rewritten start, and then the rest of the file; the responses are only awaited, so any type will
+            # do
             while chunk := start.read(chunk_size) or archive.read(chunk_size):
                 await patient_client.deliver(response.deliver_subject, object, chunk)
                 advance(len(chunk))
@@ -137,7 +142,8 @@ async def upload(
             load_seconds = min(_RESTORE_SECONDS, time_to_copy(counters.get("bytes", 0), counters.get("messages", 0)))
             return await replace(client, seconds=load_seconds).deliver(response.deliver_subject, StreamInfo, b"")
         except (RequestFailed, OSError) as error:
-            # a positive code is the server's own refusal; otherwise it still waits for chunks, until it gives up
+            # Wait until the server has dropped the upload, before the name is freed. A positive code is its own
+            # refusal, which it clears up at once. Otherwise it still waits for chunks, until it gives up.
             is_ended_by_server = isinstance(error, RequestFailed) and (error.code or 0) > 0
             await asyncio.sleep(_REMOVAL_SECONDS if is_ended_by_server else GIVEN_UP)
             if not is_trial(head.config):
@@ -164,10 +170,13 @@ async def free_name(client: JetStream, name: str) -> None:
     with suppress(RequestFailed):
         if name not in await client.stream_names():
             return
+        # these errors mean that the name is assigned, but no working stream has it, so it is deleted too
         with ignoring(Code.NO_RESPONSE, Code.NO_LEADER, Code.STREAM_OFFLINE):
-            # a stream that a client has just created is not found at once
+            # a stream that a client has just created is not found at once, so poll for a while, and then ask a last
+            # time
             find = partial(client.for_new_streams().find_stream, name)
             info = await until(find, GIVEN_UP) or await find()
+            # the stream of an unfinished upload is recognised by its configuration
             belongs_to_client = info is not None and not restoring(info.config)
             if belongs_to_client:
                 return
@@ -216,10 +225,12 @@ async def restore(client: JetStream, config: Config, path: Path) -> None:
     async def upload_once() -> None:
         """Upload the file. After a failure, prepare the next attempt or prevent it, and raise."""
         with opened(path) as (head, file):
+            # this configuration lacks the subjects and sources, and its metadata names the backup
             closed_config = for_restore(config, path.name, head.state.get("consumer_count", 0))
             try:
                 await upload(client, Head(closed_config, head.state), file, is_unsized=True)
             except RequestFailed as error:
+                # a server could not write the data, and a retry could fill the disks of the others
                 if is_store_failure(error):
                     error.code = None  # an error without a code is not retried
                 if error.code in NAME_TAKEN:

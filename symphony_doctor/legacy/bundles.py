@@ -123,14 +123,18 @@ def _with_reason(state: object, why: str, where: object) -> dict[str, object]:
 
     If the sentence matches a known reason with the same state, return that reason and the values in the sentence, such
     as the address. Otherwise the whole sentence becomes the detail.
+
+    ``state`` is the kind of failure, such as denied or unreachable, and ``where`` is the file or address.
     """
     partial_read = _PART.fullmatch(why)  # as in "3 of 10 accounts were read: SENTENCE"
     sentence = partial_read["rest"] if partial_read else why
+    # each pattern matches the sentence that old releases wrote for a reason; its named groups are the fields
     for pattern, reason in _REASONS:
         match = pattern.fullmatch(sentence)
         if match is None or state != reason.state:
             continue
         values_in_sentence = {name: text for name, text in match.groupdict().items() if text}
+        # the group "tls" is not a field, but a phrase that stands for a fixed detail
         was_in_handshake = values_in_sentence.pop("tls", "")
         detail = "during the TLS handshake" if was_in_handshake else ""
         missing: dict[str, object] = {"state": state, "detail": detail, "where": where, "reason": reason.value}

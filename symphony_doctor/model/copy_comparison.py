@@ -138,10 +138,12 @@ class Removals(Struct, frozen=True):
     @classmethod
     def of(cls, config: StreamConfig) -> Removals:
         """Return the ways in which a stream with this configuration removes messages."""
+        # the configuration has its settings as text
         denies_delete = retention.setting(config, "deny_delete") == "true"
         allows_rollup = retention.setting(config, "allow_rollup_hdrs") == "true"
         max_messages, max_bytes, max_per_subject = (retention.number(config, key) for key in retention.SIZE_LIMITS)
         evicts_by_size = bool(max_bytes) and not retention.refuses_when_full(config)
+        # this is a key-value bucket: each key keeps its last ``max_per_subject`` values, whatever happens to other keys
         replaces_only_same_key = denies_delete and not evicts_by_size
         return cls(
             max_age=retention.max_age(config),
@@ -191,19 +193,24 @@ class Comparison(Struct, frozen=True):
         The servers respond at different moments, so while clients write, a difference in the numbers proves little.
         If it can be a loss as well as a delay or an expiry, the result is ``UNKNOWN``.
         """
+        # replicas at rest neither receive nor remove messages; their numbers are final unless messages are expiring
         is_at_rest = self.is_at_rest(replica, other)
         numbers_are_final = is_at_rest and not self._is_expiring(replica, other)
+        # the replicas have different messages under the same sequence
         if is_other_history(replica, other) or (numbers_are_final and _end_differently(replica, other)):
             return Relation.DIVERGED
+        # replicas that follow the Raft log while clients write need other proofs than a plain comparison of numbers
         if self._follow_busy_log(replica, other):
             is_loss_proven = self._has_lost_while_busy(replica, other)
             is_loss_possible = self._may_have_lost_while_busy(replica, other)
         else:
             is_loss_possible = self._lacks_by_numbers(replica, other)
+            # expiry removes only the oldest messages, so it explains neither an earlier end nor more gaps
             is_not_expiry = numbers_are_final or replica.last < other.last or self._has_more_gaps(replica, other)
             is_loss_proven = is_loss_possible and is_not_expiry and is_at_rest
         if is_loss_proven:
             return Relation.LACKING
+        # only an earlier sample (``before``) can show that a replica stays behind
         if self.before and self.lag(replica, other):
             return Relation.BEHIND
         return Relation.UNKNOWN if is_loss_possible else Relation.SAME
@@ -244,6 +251,10 @@ class Comparison(Struct, frozen=True):
         """Tell whether ``replica`` may have messages that ``other`` lacks, also where the numbers cannot show it.
 
         The numbers can hide such messages in two cases. Both count, unless a third replica agrees with ``other``.
+
+        The numbers are the count of messages and the last sequence. In the first case, ``replica`` has removed more
+        messages, but others than ``other`` has. In the second, ``other`` once ran outside the cluster, so that one
+        sequence can stand for different messages.
         """
         if self.has_extra_messages(replica, other):
             return True
@@ -251,8 +262,9 @@ class Comparison(Struct, frozen=True):
             return False
         # servers report the number of gaps, not their positions, so ``replica`` may have messages in those of ``other``
         may_fill_gaps = other.gaps > 0 and replica.removed > other.removed
-        # ``other`` may have received its later messages outside the cluster, under sequences that ``replica`` used too
+        # ``other`` may have received its later messages outside the cluster, under sequences that ``replica`` used too.
         are_both_current = replica.is_current and other.is_current
+        # Only a lead that persists while neither replica changes is a sign of that.
         may_have_run_alone = other.last > replica.last and are_both_current and self.is_at_rest(replica, other)
         if not may_fill_gaps and not may_have_run_alone:
             return False
@@ -271,15 +283,21 @@ class Comparison(Struct, frozen=True):
         return replica.state != other.state and trailing.last_at < latest_time - CLOCK_TOLERANCE
 
     def seems_to_lack(self, replica: Copy, other: Copy) -> bool:
-        """Tell whether ``replica`` seems to have removed messages that ``other`` keeps. A second sample must decide."""
+        """Tell whether ``replica`` seems to have removed messages that ``other`` keeps. A second sample must decide.
+
+        ``removed`` counts the sequences up to the last one that have no message. ``self.outstanding`` is the number of
+        unacknowledged messages, which every intact replica must have.
+        """
         if self.removals.has_ttl:
             return False  # any message can have expired
         has_removed_more = replica.removed > other.removed
         messages = replica.messages or 0
         other_messages = other.messages or 0
         if self.removals.is_consumed:
-            # it has fewer messages than a consumer waits for; that counts also if its server responded last
+            # Acknowledgements remove messages here. But a replica with fewer messages than a consumer waits for has
+            # lost some, even if its server responded last.
             has_too_few = has_removed_more and messages < min(self.outstanding, other_messages)
+            # the method is stricter than the local value: it also requires that ``replica`` has not received more
             return has_too_few or self._lacks_unacknowledged(replica, other) or self.has_removed_more(replica, other)
         if self.removals.has_max_age and replica.first != other.first:
             # the oldest messages expire by the clock of each server, so only the gaps can be compared
@@ -309,16 +327,23 @@ class Comparison(Struct, frozen=True):
         return follow_same_log and not self.is_at_rest(replica, other)
 
     def _lacks_by_numbers(self, replica: Copy, other: Copy) -> bool:
-        """Tell whether ``replica`` would lack messages of ``other`` if both had been read at the same instant."""
+        """Tell whether ``replica`` would lack messages of ``other`` if both had been read at the same instant.
+
+        ``first`` and ``last`` are sequences. ``removed`` counts the sequences up to the last one that have no message,
+        and ``gaps`` those after the first message. A replica lacks messages if it ends earlier or with another message,
+        begins later, or has removed more than its later messages explain.
+        """
         if replica.last < other.last or _end_differently(replica, other):
             return True
         if replica.is_empty or other.is_empty:
             return not other.is_empty
         if replica.messages is None or other.messages is None:
             return False  # only the last message is known, and ``replica`` has reached it
+        # ``outstanding`` is the number of unacknowledged messages, which every intact replica must have
         if other.messages < self.outstanding <= replica.messages:
             return False  # its gaps are acknowledged messages, and ``other`` has lost some that are not
-        # if ``replica`` is ahead, each later message can have replaced an earlier one
+        # If ``replica`` is ahead, each later message can have replaced an earlier one. That needs a stream with a limit
+        # or a rollup, or one whose replicas also remove messages by themselves.
         can_replace = self.removals.overwrites or not self.removals.has_only_logged_removals
         explained_removals = replica.last - other.last if can_replace else 0
         lacks_first_messages = not explained_removals and 0 < other.first < replica.first
@@ -336,8 +361,14 @@ class Comparison(Struct, frozen=True):
         return has_extra_gap or replica.last < other_before.last or replica_before.removed > other.removed
 
     def _has_lost_while_busy(self, replica: Copy, other: Copy) -> bool:
-        """Tell whether ``replica`` is proven to lack messages that ``other`` keeps, while clients write."""
-        # ``other`` is further in the log, so it has applied every deletion that ``replica`` can have applied
+        """Tell whether ``replica`` is proven to lack messages that ``other`` keeps, while clients write.
+
+        ``last`` is the sequence of a replica's last message. While clients write, a replica can merely lag, so fewer
+        messages prove nothing. There are three proofs: ``replica`` has removed more messages than a replica that is
+        ahead of it, it has stopped storing, or it lacks the messages in two samples.
+        """
+        # Without TTLs and removal by acknowledgement, gaps come only from the Raft log. ``other`` is further in that
+        # log, so it has applied every deletion that ``replica`` can have applied.
         if self.removals.has_only_logged_gaps and replica.last < other.last and self.has_removed_more(replica, other):
             return True
         replica_before = self.earlier(replica)
@@ -345,6 +376,7 @@ class Comparison(Struct, frozen=True):
         if replica_before is None or other_before is None:
             return False  # any other proof needs two samples
         is_stuck_behind = replica_before.last == replica.last < other_before.last
+        # the samples must be far enough apart for a replica that is in sync to apply what its leader has
         if is_stuck_behind and self.seconds >= REPLICATION:
             return True  # it counts as current, but stores nothing
         if self.removals.has_ttl:
@@ -355,6 +387,9 @@ class Comparison(Struct, frozen=True):
         """Tell whether ``replica`` lacks messages of ``other`` in both samples, so that no delay explains it.
 
         The signs are further gaps, missing unacknowledged messages, missing values of a bucket, and further removals.
+
+        The ``_before`` values are from the first sample, ``self.seconds`` earlier. ``removed`` counts all sequences up
+        to the last one that have no message, and ``gaps`` only those after the first message.
         """
         had_time_to_replicate = self.seconds >= REPLICATION
         if had_time_to_replicate:
@@ -363,6 +398,7 @@ class Comparison(Struct, frozen=True):
                 return True
             if self._lacks_unacknowledged(replica, other) and self._lacks_unacknowledged(replica_before, other_before):
                 return True
+        # the last two signs apply only to a replica that has removed more messages
         if replica.removed <= other.removed:
             return False
         # a purge lets the numbers fall, and reaches the replicas one after the other
@@ -370,27 +406,38 @@ class Comparison(Struct, frozen=True):
         lacks_values = self._has_fewer_values(replica, other) and self._has_fewer_values(replica_before, other_before)
         if lacks_values and not may_be_purged:
             return True
+        # the further removals count if ``other`` does not catch up with them
         return self._keeps_extra_removals(replica, other, replica_before, other_before)
 
     def _keeps_extra_removals(self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy) -> bool:
-        """Tell whether ``replica`` has removed more messages than ``other`` because it lost them, and not by a lag."""
-        is_constant = replica.removed - other.removed == replica_before.removed - other_before.removed
+        """Tell whether ``replica`` has removed more messages than ``other`` because it lost them, and not by a lag.
+
+        ``removed`` counts the sequences up to the last one that have no message. The ``_before`` values are from the
+        first of two samples, which are ``self.seconds`` apart. ``is_consumed`` means that acknowledgements remove
+        messages, and ``self.outstanding`` is the number of unacknowledged messages.
+        """
+        is_difference_constant = replica.removed - other.removed == replica_before.removed - other_before.removed
         # In a bucket (it denies deletes), each removal comes with a new message. A busy bucket removes more messages
         # between two samples than the replica lacks, so each sample is compared by itself.
         is_in_each_sample = self.has_removed_more(replica, other) and self.has_removed_more(
             replica_before, other_before
         )
         if self.removals.denies_delete and is_in_each_sample:
-            return is_constant and not self.removals.is_consumed
+            # a lag would change the difference; where acknowledgements remove messages, the difference proves nothing
+            return is_difference_constant and not self.removals.is_consumed
         # elsewhere, ``other`` must have had the time to make the same removals, and still not have made them
         if self.seconds < REPLICATION or not self.has_removed_more(replica_before, other):
             return False
         if not self.removals.is_consumed:
+            # without acknowledgements, nothing else can delay a removal
             return True
         # Acknowledgements can reach ``other`` late for long, but the difference then does not stay the same. Servers
         # of different versions can keep acknowledged messages, though.
         may_keep_acknowledged = self.has_mixed_versions and self.outstanding > 0
-        return (is_constant and not may_keep_acknowledged) or self._had_removed_unacknowledged(replica_before)
+        # it is a loss in any case if ``replica`` had removed more messages than can have been acknowledged
+        return (is_difference_constant and not may_keep_acknowledged) or self._had_removed_unacknowledged(
+            replica_before
+        )
 
     def _lacks_unacknowledged(self, replica: Copy, other: Copy) -> bool:
         """Tell whether only ``replica`` lacks unacknowledged messages, and their expiry does not explain that."""

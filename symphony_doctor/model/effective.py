@@ -168,6 +168,9 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> O
     """Return where the running ``value`` of a setting comes from, given that no visible option sets it.
 
     ``written`` is the value in nats.config; ``None`` if the file does not set it.
+
+    If the values differ, the state of the file decides: LOADED means that the server runs with its present content,
+    CHANGED that it does not, and NEWER that the file was written after it was loaded.
     """
     config = node.configured(key)
     if not isinstance(config, Seen):
@@ -180,6 +183,8 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> O
     if written is None:
         if state is FileState.CHANGED:
             return Origin.UNKNOWN  # the former file may have set it
+        # the server computes the defaults of its names and of its JetStream limits; all others are fixed for its
+        # version
         return Origin.COMPUTED if key in _COMPUTED else Origin.VERSION_DEFAULT
     if state in {FileState.CHANGED, FileState.NEWER}:
         return Origin.FORMER_FILE
@@ -236,7 +241,8 @@ def written_values(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
     A key can come twice; the later value counts. Values that the server replaces with its default are omitted.
     """
     for setting in config.settings:
-        # the server replaces 0, and most negative numbers, with its default
+        # Take the positive numbers and durations as they are; the server replaces 0, and most negative numbers, with
+        # its default. Ports, sizes and routes follow in their parsed form.
         if re.fullmatch(_POSITIVE_NUMBER_OR_SECONDS, setting.shown):
             yield setting.key, Located(setting.shown, setting.where)
     cluster = config.cluster
@@ -249,9 +255,11 @@ def written_values(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
         for key, size in ((MAX_FILE, jetstream.max_file), (MAX_MEMORY, jetstream.max_memory)):
             if size is not None and size >= 0:
                 yield key, Located(str(size), jetstream.where)
+    # ``lacking`` is ``None`` if no unresolved variable or include can hide a route
     if cluster is not None and config.lacking(ROUTES) is None:
         addresses = sorted({route.address for route in cluster.routes})
         yield ROUTES, Located(", ".join(addresses), cluster.where)
+    # the names of server and cluster, TLS on the routes, the operators and the system account
     yield from _written_membership(config)
 
 

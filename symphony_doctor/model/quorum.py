@@ -58,11 +58,14 @@ def quorum_of(cluster: Cluster) -> Quorum:
     reports = list(_meta_reports(cluster))
     if not reports:
         return Quorum(_stored_size(cluster) or cluster.size, _node_names(cluster))
+    # prefer a report with a leader, then that of the larger group, then that with more listed peers
     best_report = max(reports, key=_reliability)
     quorum = _quorum_from_report(cluster, best_report)
+    # ``size`` counts all peers, and ``members`` are only those that are nodes of this cluster
     has_further_peers = quorum.size > len(quorum.members)
     if not has_further_peers or not has_gateways(cluster):
         return quorum
+    # the further peers can be servers behind the gateways; prefer the meta leader's own report of them
     for report in reports:
         if report.view.leader == report.node.peer_name:
             return _with_remote_peers(cluster, quorum, report.view, is_leader=True)
@@ -112,6 +115,7 @@ def _with_remote_peers(cluster: Cluster, quorum: Quorum, view: MetaView, *, is_l
     ``view`` shows which of them are active. With ``is_leader``, it comes from the leader of the meta group.
     """
     if view.replicas:
+        # so far, every peer that matches no node was taken for a removed one
         remote_peers = quorum.removed
         active_ids = _active_peer_ids(view, is_leader=is_leader)
     else:
@@ -174,6 +178,9 @@ def _quorum_from_report(cluster: Cluster, report: _MetaReport) -> Quorum:
     """Match the peers that one server reports to the nodes. Peers that match no node count as removed.
 
     If the peers cannot be matched with certainty, every node counts as a member, and no peer as removed.
+
+    The ``view`` of the report lists the leader by its name, and the other peers as ``replicas``; its ``size`` counts
+    all of them. A peer ID is a hash of the server name. A label is the name, or the ID if the name is unknown.
     """
     view = report.view
     labels_by_id = {_id_of(peer): peer.label for peer in view.replicas}

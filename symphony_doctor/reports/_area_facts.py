@@ -43,7 +43,10 @@ def fact_of(area: str, report: Report) -> Fact | None:
 
 
 def _nodes(report: Report) -> Fact | None:
-    """State how many nodes are up, and whether there can be further nodes. Return ``None`` if none is up."""
+    """State how many nodes are up, and whether there can be further nodes. Return ``None`` if none is up.
+
+    ``count`` repeats the text as numbers: the nodes that are up, all nodes, and whether there can be more.
+    """
     nodes = report.overview.nodes
     running = [node for node in nodes if node.state is NodeState.UP]
     if not running:
@@ -115,10 +118,14 @@ def _streams(report: Report) -> Fact | None:
     """State how many streams have a leader, and whether their replicas are current.
 
     If no leader reported its state, the statement rests on the files. Return ``None`` if these show nothing either.
+
+    An example is ``35 streams have 3 current replicas``. If any replica is not current, the text only says that the
+    streams have a leader. The fact ``is_complete`` if every replica is known to be current or merely lagging.
     """
     streams = report.overview.streams
     led_streams = [stream for stream in streams if _has_leading_replica(stream)]
     if not led_streams:
+        # JS002 is the check for replicas whose files are missing
         if streams and _nodes_agree(report, "JS002"):
             return Fact("all replicas have their files; no leader reported its state", is_complete=False)
         return None
@@ -142,6 +149,7 @@ def _streams(report: Report) -> Fact | None:
     is_partial = len(led_streams) < len(streams) or report.overview.may_lack_streams
     if is_partial:
         text += "; others unknown"
+    # the same statement as numbers: how many streams of how many, and the replicas of each
     count = Count("led-streams", len(led_streams), len(led_streams), is_partial, common_replica_count)
     # while clients write, a replica is often a few messages behind
     return Fact(text, is_complete=replica_states <= {*_CURRENT, CopyState.LAGGING}, count=count)
@@ -152,7 +160,11 @@ def _has_leading_replica(stream: Placement) -> bool:
 
 
 def degraded_streams(overview: Overview) -> Fact | None:
-    """State how many streams have fewer working replicas than configured; ``None`` if no such stream is known."""
+    """State how many streams have fewer working replicas than configured; ``None`` if no such stream is known.
+
+    An example is ``2 of 35 have 2 of 3 replicas``. The numbers of replicas are given only if they are certain, and the
+    same for all these streams.
+    """
     faulty = [stream for stream in overview.streams if stream.is_faulty]
     if not faulty:
         return None

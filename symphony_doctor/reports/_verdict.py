@@ -54,14 +54,19 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     """Return the sentences of the verdict, without their full stops: the state of the cluster, then the doubts.
 
     ``problem_counts`` is a text such as ``2 errors``, and empty if there is no problem. Some sentences can be empty.
+
+    A doubt is a sentence on what the diagnosis could not see. ``is_proven`` means that the run is complete enough to
+    call the cluster healthy.
     """
     # the area rows already report the skipped checks
     skipped = skipped_words(report)
     doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
+    # a suffix that counts the muted findings, and a phrase on whether clients can write; both can be empty
     muted = muted_words(report)
     writes = writes_of(report).text
     if problem_counts:
         return [f"The cluster has {problem_counts}{muted}", writes[:1].upper() + writes[1:], *doubts]
+    # a repair has left differences or a pending restart, so the cluster is not called healthy
     if report.differences or report.pending_restart:
         return doubts
     if not any(node.sources for node in report.nodes):
@@ -69,8 +74,10 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     if not report.results:
         return ["No check ran", *doubts]
     if is_proven:
+        # as in "Healthy as seen from node1"
         state = f"Healthy as seen {partial_view(report)}" if skipped_checks(report) else "Healthy"
         return [f"{state}: {writes or 'no problem was found'}{muted}"]
+    # the sentence on the incomplete state names the timeouts already
     other_doubts = [doubt for doubt in doubts if doubt != timeout_words(report)]
     return [_incomplete_state(report) + muted, *other_doubts]
 

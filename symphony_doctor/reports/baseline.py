@@ -15,6 +15,8 @@ def narrowed(report: Report, before: ReportV1) -> Report:
     The field ``since`` of the result lists what became of the other findings of the baseline.
     A new finding whose cause is no longer shown becomes a root cause.
     """
+    # compare in the baseline's JSON format; ``still`` are unchanged findings, and ``unknown`` those that this run
+    # cannot confirm or rule out
     comparison = compare(before, convert(report))
     worse_ids = {current.id for earlier, current in comparison.changed if severity_of(current) > severity_of(earlier)}
     milder = [current for _, current in comparison.changed if current.id not in worse_ids]

@@ -70,13 +70,18 @@ def _problem_section(problem: Problem) -> Iterator[str]:
             yield _table_row((entry.source, entry.expected, entry.actual, entry.where))
     for repair in problem.repairs:
         yield from _repair_lines(repair)
+    # the related findings get one line for each group, with their titles
     for label, findings in explained_groups(problem):
         if headlines := related_words(problem, findings):
             yield from ("", f"{label}: {_escape(headlines)}")
 
 
 def _repair_lines(repair: Repair) -> Iterator[str]:
-    """Yield the title of a repair, its `fix` commands and its manual steps, each after an empty line."""
+    """Yield the title of a repair, its `fix` commands and its manual steps, each after an empty line.
+
+    ``parts`` are labelled notes on the repair. ``fix_lead`` names the machine on which to run the `fix` commands. Each
+    of the ``blocks`` is a manual step: a sentence, and then its command lines.
+    """
     caution = f" ({repair.caution})" if repair.caution else ""
     yield from ("", f"{_escape(repair.title)}{_escape(caution)}:")
     if repair.parts:

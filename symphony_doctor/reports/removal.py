@@ -156,10 +156,12 @@ def _advice_lines(advice: str, first: str = "  - ") -> Iterator[str]:
 def result_text(result: Result) -> str:
     """Return the end of the output of `remove-node`: its problems, the operator's tasks, and the verdict."""
     lines = []
+    # ``removal`` is the plan, which was printed before, so an empty line separates the problems from it
     if result.problems and result.removal:
         lines.append("")  # a plan stands above
     for problem in result.problems:
-        lines += _advice_lines(problem, "")
+        # a problem is printed like a piece of advice, but without the bullet
+        lines += _advice_lines(problem, first="")
     if result.advice:
         lines += ["", "Left for you:"]
         for advice in result.advice:

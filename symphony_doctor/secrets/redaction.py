@@ -170,13 +170,16 @@ class Secrets:
         That covers the registered secrets in all spellings, and any text that has the format or the place of a secret.
         A text that was redacted comes back unchanged.
         """
+        # known names that only look like an assigned password get a placeholder until the end, so that they stay
         masked = self._hide_names(text)
         # A mask can uncover another assignment, in text such as `password:token==`. So repeat until nothing changes.
         for _ in range(_MAX_PASSES):
             before = masked
             # registered secrets come first, so that a part of a secret gets the fingerprint of the whole
             masked = self._mask_registered(masked)
+            # then mask what only looks like a secret, and remember it for later texts
             masked = secret_values.mask(masked, self._register_suspected)
+            # percent-encoding in a URL can hide a secret from both steps
             if "%" in masked:
                 masked = self._mask_in_urls(masked)
             if masked == before:
@@ -241,6 +244,8 @@ class Secrets:
         """Return a document or a value with its secrets masked, and the number of texts that were changed.
 
         ``map_texts`` applies the function that it gets to each text of the document or value, and returns the result.
+
+        Only registered secrets are masked, and of these only those that cannot be ordinary words.
         """
         changed_count = 0
         mask_with_cache = cache(self._mask_distinctive)

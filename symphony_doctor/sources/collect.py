@@ -76,10 +76,13 @@ async def collect(
     if hosts is None:
         async with node_hosts(request.directories, request.environment) as new_hosts:
             return await collect(request, fingerprint, new_hosts, redact, learn)
+    # a new sample must not see cached files; the connections stay
     hosts.forget()
+    # a name lookup that hangs must not keep the program from ending
     use_daemon_threads()
     mask = redact or partial(secret_values.mask, fingerprint=fingerprint)
     collector = _Collector(request, hosts, fingerprint, mask)
+    # this does nothing unless the user has asked for debug pods
     await _start_debug_pods(request, collector.nodes, hosts)
     return await collector.collect(learn)
 
@@ -95,9 +98,12 @@ class _Collector:
         self._hosts = hosts
         self._fingerprint = fingerprint
         self._mask = mask
+        # the decoders of JWTs and of stream configurations keep their caches between samples
         self._read_token, self._read_config = (request.decoders or hosts.decoders).for_next_sample(fingerprint)
         self.nodes = _distinct_nodes(request.directories)
+        # unless the user has set a timeout, a cluster with many JWTs gets more time
         count_jwts = self._read_token.count if request.extends_timeout else None
+        # the pacer spaces the requests, and sets their deadlines
         self._pacer = Pacer(is_gentle=request.is_gentle, jwts=count_jwts)
         self._timeouts = {node.place: request.seconds_to_read(node) for node in self.nodes}
         self._longest_timeout = max(self._timeouts.values(), default=request.seconds)
@@ -106,6 +112,10 @@ class _Collector:
         """Read the files, logs and processes of the nodes, then query the servers. Return all observations.
 
         ``learn`` receives the node files before the logs are read, so that their names are not masked as secrets.
+
+        ``files`` has one record for each node. Each step returns these records with further evidence. The order
+        matters, because the files name the logs and the addresses, and the servers' responses decide how much of the
+        stores must be read.
         """
         request = self._request
         this_machine = LocalMachine()
@@ -125,12 +135,14 @@ class _Collector:
             # this saves asking for the previous log of a pod that has never restarted
             files = _with_pods(files, pods_task.result())
         read_logs = partial(with_logs, extended_request, self.nodes, files, self._hosts, self._mask)
+        # ``control.do`` shows the progress, and returns the result of its last argument after an interrupt
         files, given_logs = await request.control.do(
             "logs", "reading", self._longest_timeout, read_logs, partial(without_logs, files)
         )
         files = await self._with_process_pressure(files, local_pressure_task)
         files = _with_pods(files, await pods_task)
         file_systems = {node.place: self._hosts.files(node) for node in self.nodes}
+        # add the stores that a log names but nats.config does not, because the streams may be there
         files = await store_state.with_unused(files, file_systems, extended_request.deadline())
         other_inputs: list[Observation] = [*given_logs, *balancers, *_credential_claims(request)]
         other_inputs += await _read_backups(request)
@@ -140,10 +152,12 @@ class _Collector:
             responses = await self._query_cluster(files, balancers, file_systems, extended_request)
             files = await self._with_needed_store_states(files, responses, file_systems, extended_request)
         else:
-            files = await _with_store_states(files, file_systems, extended_request, None)
-        # a timeout while the messages are verified would end the connection to a slow host
+            # offline, only the stores can show the state of the meta group
+            files = await _with_store_states(files, file_systems, extended_request, read_config=None)
+        # Verify the message blocks of some streams. A timeout during that would end the connection to a slow host.
         verifying_request = replace(request, seconds=self._longest_timeout)
         verified_files = await with_stored_copies(verifying_request, files, responses, self._hosts, self._mask)
+        # record in each certificate chain which of its signers the doctor trusts
         return with_trust([*verified_files, *other_inputs, *responses], request.tls.authority)
 
     async def _read_node_files(self, this_machine: LocalMachine) -> list[NodeFiles]:
@@ -158,6 +172,8 @@ class _Collector:
     def _node_reader(self, node: NodeDirectory, this_machine: LocalMachine) -> NodeReader:
         """Return a reader of one node's directory that reports its progress."""
         hosts = self._hosts
+        # the reader gets functions, so that it looks up the server's variables and its unit or process only when it
+        # needs them
         server_environment = partial(hosts.server_environment, node, this_machine, hosts.files(node))
         file_system = with_read_progress(hosts.files(node), node.place, self._request.control.progress)
         find_instance = partial(hosts.instance, node, this_machine)
@@ -196,6 +212,7 @@ class _Collector:
         remote = await self._request.control.do(
             "hosts", "reading disk waits and limits", seconds, read_remote, if_interrupted
         )
+        # merge the local and the remote results; a node in neither has no known process
         pressure_by_place = await local_task | remote
         unknown = unknown_pressure(NO_PROCESS)
         nodes = []
@@ -221,6 +238,7 @@ class _Collector:
         signers = Signers()
         if request.uses_seeds:
             signers = await find_signers(files, file_systems, extended_request.deadline())
+        # this bundles the decoders, caches and options that all queries of the sample share
         reading = Reading(
             token=self._read_token,
             stream_config=self._read_config,
@@ -235,6 +253,7 @@ class _Collector:
             known_accounts=self._read_token.accounts,
             account_files=_accounts_on_disk(files),
         )
+        # ``outline`` joins observations to a preliminary cluster, whose client addresses are then tested
         outline = request.outline
         if outline is not None:
             # the test of the client paths also needs the addresses of the load balancers
@@ -256,6 +275,7 @@ class _Collector:
         is_needed = lacks_stream_list or self._request.reads_meta_log or store_state.is_needed(files, responses)
         if not is_needed:
             return files
+        # without a decoder, the configurations in the log are skipped
         read_config = self._read_config if lacks_stream_list else None
         return await _with_store_states(files, file_systems, extended_request, read_config, responses)
 
@@ -379,6 +399,8 @@ async def _with_store_states(
     is_any_server_running = any(
         isinstance(response, ServerAnswers) and isinstance(response.greeting, Seen) for response in responses
     )
+    # ``is_stopped`` means that no server reports a meta leader; ``unloaded`` are the streams that a health check misses
+    # and that have no leader
     read_states = partial(
         store_state.with_states,
         files,
@@ -389,6 +411,7 @@ async def _with_store_states(
         unloaded=store_state.unloaded_in(responses),
         is_changing=is_any_server_running,
     )
+    # this shows the progress, and returns the result of its last argument after an interrupt
     return await request.control.do("stores", "state of the meta group", request.seconds, read_states, lambda _: files)
 
 
@@ -427,6 +450,7 @@ def server_address(text: str, option: str = "--server") -> Address:
             f"{option}: {text!r} is not a valid address. Expected nats://HOST:PORT or HOST:PORT, with a port from 1 to "
             "65535"
         )
+    # look behind the brackets of an IPv6 address; without a port, the parser has filled in that of routes
     has_port = ":" in rest.rpartition("]")[2]
     host, parsed_port = parsed
     port = parsed_port if has_port else DEFAULT_CLIENT_PORT

@@ -78,6 +78,7 @@ async def _query_endpoints(
     advertised = await asyncio.gather(
         *(greet_advertised(nats_address, address, known_greeting, deadline) for nats_address in nats_addresses)
     )
+    # the address of the OIDC issuer is kept only with its secrets masked
     issuer, _ = harmless.shown(harmless.Shape.ADDRESS, symphony_info.issuer(info_body), fingerprint)
     return Ui(
         address.text, refused=False, answers=answers, version=version, advertised=tuple(advertised), issuer=issuer

@@ -12,7 +12,12 @@ _HOST = "symphony.example.com"
 
 
 def with_working_paths(cluster: Cluster) -> Cluster:
-    """Return the snapshot in which clients can connect to a public address, and to each node directly."""
+    """Return the snapshot in which clients can connect to a public address, and to each node directly.
+
+    A ``ClientPath`` records one test connection, and its ``stage`` is how far that got. The public address gets three:
+    HTTP to the readiness endpoint, and a login through WebSocket and through NATS. Each node gets two, which end at its
+    greeting: to its WebSocket port, and to its advertised NATS address.
+    """
     greetings = {node.name: node.greeting.get() for node in cluster.nodes}
     first_greeting = next(iter(greetings.values()), None)
     public = ClientPath(PathSource.GIVEN, Protocol.HTTP, f"http://{_HOST}/api/v1/ready", _HOST, Stage.PROXY, attempts=3)

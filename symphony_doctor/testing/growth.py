@@ -26,6 +26,7 @@ def lagging_cluster(streams: int, *, lag: int, leader: int) -> Cluster:
     """
     base = healthy()
     names = [node.name for node in base.nodes]
+    # the one mirror and the bucket of the healthy sample cluster are the templates
     (mirror,) = (stream.state for stream in base.streams if stream.config.mirror and stream.state)
     (bucket,) = (stream.state for stream in base.streams if stream.name == "KV_jobs" and stream.state)
     followers = [name for name in names if name != names[leader]]
@@ -33,6 +34,7 @@ def lagging_cluster(streams: int, *, lag: int, leader: int) -> Cluster:
     states: list[StreamState] = []
     accounts: list[Account] = []
     for number in range(streams):
+        # an account key has 56 characters
         account = f"A{number:055d}"
         accounts.append(Account(account, f"user{number}", token("account", account, OPERATOR), "accounts"))
         states.append(replace(bucket, account=account, leader=names[leader], replicas=replicas))

@@ -46,6 +46,7 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     The absences of nodes give the outages. Those that overlap form an episode, which also gets the elections, reloads
     and ``repairs`` of its time. An episode is included if any part of it lies within the period.
     """
+    # a history has the merged log entries of one node; the logs of its peers can show that it was absent
     histories = histories_of(cluster)
     peer_logs = Witnesses(histories)
     absences = _all_absences(histories, peer_logs)
@@ -53,8 +54,10 @@ def timeline_of(cluster: Cluster, since: float, until: float, repairs: Iterable[
     absences = list(_with_cut_off_nodes(absences, histories))
     events = sorted((*_instant_events(histories, peer_logs), *repairs), key=attrgetter("at"))
     episodes = sorted(_episodes(_drafts(absences, outages), events), key=attrgetter("at"))
+    # planned restarts of one node after another become one episode
     episodes = _with_rolling_restarts(episodes)
     episodes_in_period = tuple(episode for episode in episodes if episode.until >= since and episode.at <= until)
+    # a lane tells which period the logs of a node cover
     lanes = tuple(map(_lane_with_gaps, histories))
     return Timeline(since, until, lanes, episodes_in_period, tuple(_still_absent(cluster, lanes, absences, until)))
 
@@ -84,7 +87,11 @@ def _still_absent(cluster: Cluster, lanes: Sequence[Lane], absences: Sequence[Ab
 
     A node is if a log ends during its absence, unless it has routes again. If the timeline reaches the present, a node
     also is if it is down, or has no route while others have some.
+
+    A lane has the period that the logs of one node cover. An absence ``is_open`` if its end is not in the logs, and
+    ``is_whole`` if it concerns all streams of the node. A mere lack of a quorum does not count.
     """
+    # ``covered`` is the begin and the end of the logs
     log_ends = {lane.covered[1] for lane in lanes if lane.covered}
     cause_by_absent_node = {}
     for absence in absences:
@@ -99,6 +106,7 @@ def _still_absent(cluster: Cluster, lanes: Sequence[Lane], absences: Sequence[Ab
         is_cut_off = has_any_node_routes and isinstance(node.routes, Seen) and not has_routes
         is_absent_now = node.is_down or is_cut_off
         is_absent_by_log = node.name in cause_by_absent_node and not has_routes
+        # a server that has disabled JetStream keeps its routes, so these do not show a return
         lacks_jetstream = cause_by_absent_node.get(node.name) is EventKind.JETSTREAM_DISABLED
         if lacks_jetstream or is_absent_by_log or (is_absent_now and reaches_present):
             yield node.name
@@ -141,12 +149,17 @@ class _EpisodeDraft(Struct):
 
 
 def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_EpisodeDraft]:
-    """Group the absences and outages that overlap or closely follow each other, and return the groups by time."""
+    """Group the absences and outages that overlap or closely follow each other, and return the groups by time.
+
+    An absence is a period in which one node was down or had no quorum, and an outage one in which writes failed. Each
+    group is the draft of an episode.
+    """
     drafts: list[_EpisodeDraft] = []
     absence_begins = {absence.at for absence in absences}
     periods: list[Absence | Outage] = [*absences, *outages]
     for period in sorted(periods, key=attrgetter("at")):
-        # a node that is lost after all was well again has a cause of its own; a late election does not
+        # A period that begins with a node's absence has a cause of its own, unless it follows at once. An outage
+        # without an absence is a late election, which belongs to the episode for longer.
         max_gap = _SAME_EVENT if period.at in absence_begins else _AFTERMATH
         if not drafts or period.at > drafts[-1].until + max_gap:
             drafts.append(_EpisodeDraft(period.at, period.until))
@@ -164,12 +177,19 @@ def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[Event]:
     """Return the events that show an absence in its episode: its cause, and the node's return if that is known.
 
     A running node's lack of a quorum gets no event if it only follows from the earlier trouble in the ``draft``.
+
+    An absence is a period in which a node was down or had no quorum. It ``is_open`` if its end is not in the logs. The
+    node returns with STARTED if its server had ended, and else with RETURNED. The end of a mere lack of a quorum gets
+    no event.
     """
     kind = absence.cause.kind
+    # shorter than the shortest election
     is_brief = absence.until - absence.at < SHORTEST and not absence.is_open
     total_outages = (outage for outage in draft.outages if outage.scope is Scope.ALL)
+    # the margin excludes an absence that began together with the outage, as the times in logs are not exact
     begins_during_outage = any(outage.at + _SAME_EVENT / 2 < absence.at < outage.until for outage in total_outages)
-    is_only_consequence = kind not in DOWN and draft.events and (is_brief or begins_during_outage)
+    was_running = kind not in DOWN
+    is_only_consequence = was_running and draft.events and (is_brief or begins_during_outage)
     if is_only_consequence:
         return []
     if absence.is_open or kind is EventKind.NO_QUORUM:
@@ -202,6 +222,7 @@ def _meta_leader_changes(histories: Sequence[NodeHistory]) -> Iterator[Event]:
             logged_leaders.append(Event(entry.at, EventKind.ELECTION, name))
     present_leader = ""
     for election in sorted(logged_leaders, key=attrgetter("at")):
+        # the name is empty if the leader is not a known node
         if election.node and election.node != present_leader:
             present_leader = election.node
             yield election
@@ -213,8 +234,10 @@ def _events_of_node(history: NodeHistory) -> Iterator[Event]:
     The running server reports its last start and reload too. These count only if its log does not cover them.
     """
     node = history.node
+    # the node's clock can differ from the doctor's; the log entries are corrected already, the other times are not
     skew = clock_offset(node) or 0.0
     for entry in history.entries:
+        # these are the reloads, the deleted streams and the full disks
         if entry.kind in _AS_EVENTS:
             yield Event(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
         elif entry.kind is EntryKind.READY:
@@ -237,11 +260,14 @@ def _episodes(drafts: list[_EpisodeDraft], events: Iterable[Event]) -> Iterator[
     """Add each of the sorted ``events`` to the draft of its time, and yield the finished episodes, in no order.
 
     Events outside all drafts become episodes of their own. Those that are related and close together share one.
+
+    A draft is a period of absences or outages that is still being built.
     """
     quiet_episodes: list[list[Event]] = []
     for event in events:
         draft = _draft_of(event, drafts)
         if draft is not None:
+            # skip a start or a lost route that an absence in the draft shows already
             if not _is_explained(event, draft):
                 draft.events.append(event)
         elif quiet_episodes and _continues(event, quiet_episodes[-1]):
@@ -249,18 +275,26 @@ def _episodes(drafts: list[_EpisodeDraft], events: Iterable[Event]) -> Iterator[
         else:
             quiet_episodes.append([event])
     for related_events in quiet_episodes:
+        # an episode is given by its end and its events
         yield Episode(related_events[-1].at, tuple(related_events))
     yield from map(_finish_episode, drafts)
 
 
 def _draft_of(event: Event, drafts: list[_EpisodeDraft]) -> _EpisodeDraft | None:
-    """Return the draft that an event falls into, or ``None``. A cause may precede it, and a consequence follow it."""
+    """Return the draft that an event falls into, or ``None``. A cause may precede it, and a consequence follow it.
+
+    A draft is an episode of trouble that is still being built. It lasts from ``at`` to ``until``, and ``drafts`` are
+    sorted by time. Only the last one that has begun by the time of the event can contain it.
+    """
+    # a full disk or a repair can come well before the trouble that it causes
     if event.kind in _CAUSES:
         seconds_before = _LEAD_TIME
     elif event.kind is EventKind.ROUTE_LOST:
+        # the nodes log one failure at slightly different times
         seconds_before = _SAME_EVENT
     else:
         seconds_before = 0.0
+    # elections, starts, lost routes and repairs still belong to an episode shortly after its end
     seconds_after = _AFTERMATH if event.kind in _FOLLOWING else 0.0
     begun_count = bisect_right(drafts, event.at + seconds_before, key=attrgetter("at"))
     if not begun_count:

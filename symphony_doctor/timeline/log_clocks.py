@@ -84,12 +84,14 @@ def _history_of_node(node: Node, now: float) -> NodeHistory:
     """
     if isinstance(node.log, Missing):
         why = f"use {node_options('--ssh')}, or --log NAME=FILE" if node.directory is None else node.log.why
-        return NodeHistory(node, Lane(node.name, None, why))
+        return NodeHistory(node, Lane(node.name, None, why))  # it covers no period
     logs = [log for log in node.log.value if log.history is not None and log.last_at is not None]
     if not logs:
         is_from_old_bundle = any(log.history is None for log in node.log.value)
         why = "the bundle is too old" if is_from_old_bundle else "its log has no times"
         return NodeHistory(node, Lane(node.name, None, why))
+    # the seconds by which the node's clock is ahead, or ``None``; if known, they anchor its times without the other
+    # logs
     skew = clock_offset(node)
     shift_by_log = {log: _zone_shift(log, node) - (skew or 0.0) for log in logs}
     entries: list[HistoryEntry] = []
@@ -169,6 +171,7 @@ def _shift_by_elections(history: NodeHistory, reference: NodeHistory) -> float |
         if abs(difference) <= _MAX_ZONE_SECONDS:
             # each difference counts for both whole seconds next to it
             pairs_per_second.update((floor(difference), floor(difference) + 1))
+    # a tie goes to the smaller shift
     commonest = max(pairs_per_second, key=lambda second: (pairs_per_second[second], -abs(second)), default=0)
     if abs(commonest) <= 1:
         return None  # the clocks agree
@@ -176,6 +179,7 @@ def _shift_by_elections(history: NodeHistory, reference: NodeHistory) -> float |
     lead_over_no_shift = pairs_per_second[commonest] - pairs_per_second[0]
     if lead_over_no_shift <= 1 and not _as_zone(commonest):
         return None
+    # the exact shift comes from the differences that have counted for that second
     return median(difference for difference in differences if commonest - 1 <= difference < commonest + 1)
 
 

@@ -122,6 +122,7 @@ def _text_of_warning_or_error(line: str) -> str:
     """
     tag = _LEVEL.search(line, 0, _MAX_LEVEL_OFFSET)
     field = _LEVEL_FIELD.search(line) if "level=" in line else None
+    # the tag counts; its group 1 is empty for any other level, and so is that of the field
     if field is None or (tag is not None and tag.start() < field.start()):
         return line[tag.end() :] if tag is not None and tag[1] else ""
     if not field[1]:
@@ -198,7 +199,11 @@ class Tallies:
         self.by_concern: dict[Concern, Tally] = {}
 
     def add(self, connection: str, message: str, logged_at: float | None, where: str) -> None:
-        """Count a line twice: for the account or stream that it names, and for all lines with the same words."""
+        """Count a line twice: for the account or stream that it names, and for all lines with the same words.
+
+        A concern is what a line complains about: its words, and the account, stream and Raft group that it names. A
+        tally counts the lines of one concern, and keeps the latest. It starts again after a long pause.
+        """
         concern = concern_of(message)
         general_concern = replace(concern, account="", stream="", raft_group="")
         for key in dict.fromkeys((concern, general_concern)):  # they are equal if the line names nothing

@@ -59,18 +59,25 @@ def unwrap(text: str) -> str:
 
 
 def join_fields(fields: Mapping[str, object]) -> str:
-    """Return the fields of a logger as one message: its level, ``msg``, the other fields, and at last its error."""
+    """Return the fields of a logger as one message: its level, ``msg``, the other fields, and at last its error.
+
+    For example, ``{"level": "warn", "msg": "Slow", "peer": "n2", "error": "EOF"}`` gives ``[WRN] Slow peer=n2, error:
+    EOF``.
+    """
     message = str(fields["msg"]).rstrip("\r\n")
     level, *_ = re.split(r"[+-]", _first_text(fields, _LEVEL_KEYS))  # Go has levels such as WARN+2
     tag = _TAGS.get(level.lower())
+    # a message of nats-server can already begin with a tag such as [WRN]
     if tag and not _OWN_TAG.match(message):
         message = f"[{tag}] {message}"
     parts = [message]
     for key, value in fields.items():
+        # omit the message, time, level and error, and the field component=nats
         belongs_to_wrapper = key in _WRAPPER_KEYS or (key, value) == _OF_SERVER
         if not belongs_to_wrapper and isinstance(value, str | int):
             parts.append(f"{key}={_quoted(str(value))}")
     error = _first_text(fields, _ERROR_KEYS)
+    # Go prints "<nil>" for no error
     ending = "" if error in {"", "<nil>"} else f", error: {error}"
     return " ".join(parts) + ending
 

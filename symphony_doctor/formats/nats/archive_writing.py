@@ -88,6 +88,7 @@ def write_entries(
     """
     output = _S2Writer(source, write)
     entries = source.entries()
+    # an archive has the stream's state first, then its consumers, then its messages
     state_entry = next(entries)
     new_state = json.dumps({**json.loads(state_entry.data), **state}).encode()
     output.add(MAGIC + replace(state_entry, data=new_state).encode())
@@ -187,12 +188,15 @@ def _encode_block(stream: str, number: int, messages: Sequence[ArchiveEntry]) ->
         length = message.stored_size("file")
         sized_headers = b""
         if message.headers:
+            # a bit of the length marks a record with headers
             length |= HAS_HEADERS
             sized_headers = len(message.headers).to_bytes(4, "little") + message.headers
         head = RECORD_HEAD.pack(length, message.sequence, message.time, len(message.name))
+        # these two numbers of 8 bytes follow the 4 bytes of the length
         sequence_and_time = head[4:20]
         records.append(head + message.name + sized_headers + message.data)
         checksum_inputs.append(sequence_and_time + message.name + message.headers + message.data)
+    # numpy is worth loading only for many records; without it, plain Python computes the same checksums
     numpy_checksums = None
     if len(messages) >= _MIN_RECORDS_FOR_NUMPY:
         numpy_checksums, _ = load_numpy_functions()

@@ -43,7 +43,11 @@ def is_caddyfile(data: bytes) -> bool:
 
 
 def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
-    """Return a pool for each proxy in a Caddyfile. Raises ``FormatError`` with file and line."""
+    """Return a pool for each proxy in a Caddyfile. Raises ``FormatError`` with file and line.
+
+    A pool is the list of servers to which one proxy forwards. ``redact`` masks the secrets in a text.
+    """
+    # the top-level lines with their nested blocks; each import of a snippet is replaced by its content
     tree = with_snippets(parse_tree(data, path), path)
     # the block of global options is the one without an address
     global_options = next((line for line in tree if not line.words), Line((), 1))
@@ -51,10 +55,12 @@ def parse(data: bytes, path: str, redact: Callable[[str], str]) -> Balancing:
     def listeners_of(site: Line) -> tuple[ProxyListener, ...]:
         return tuple(caddy_listeners.of_site(site, global_options, path, redact))
 
+    # a file with a single site may omit its braces, so that the site's directives are top-level lines
     only_site = _site_without_braces(tree)
     only_site_listeners = listeners_of(only_site) if only_site else ()
     pools: list[Pool] = []
     for line in tree:
+        # a scope is the site that a line belongs to, with the addresses on which that site listens
         title = " ".join(line.words)
         if only_site is not None and _is_of_site(line):
             scope = _Scope(title, only_site, only_site_listeners)
@@ -79,10 +85,15 @@ def _is_of_site(line: Line) -> bool:
 
 
 def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Iterator[Pool]:
-    """Yield a pool for each proxy in a line or in its nested blocks. ``scope`` is the context around the line."""
+    """Yield a pool for each proxy in a line or in its nested blocks. ``scope`` is the context around the line.
+
+    The scope passes down the site, the enclosing blocks, the URL path that leads here, and the listeners. An HTTP proxy
+    is ``reverse_proxy``; within a ``layer4`` block, ``proxy`` forwards TCP.
+    """
     if line is scope.site:
         scope = replace(scope, blocks=(line,))
     else:
+        # a site without braces was never entered as a line, so it is not among the blocks yet
         outer_blocks = scope.blocks or (scope.site,)
         url_path = caddy_listeners.path_within(line, scope.site, scope.path, redact)
         scope = replace(scope, blocks=(*outer_blocks, line), path=url_path)
@@ -99,7 +110,11 @@ def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -
 
 
 def _pool(proxy: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Pool:
-    """Convert a proxy directive to a pool, whose only forwarding is that directive itself."""
+    """Convert a proxy directive to a pool, whose only forwarding is that directive itself.
+
+    A pool is the list of servers behind a proxy, and a forwarding is a place that leads to it. If the file may not list
+    all servers, ``open_ended`` has the reason.
+    """
     where = f"{file}:{proxy.number}"
     affinity = _affinity(proxy, file, redact)
     servers = []
@@ -116,7 +131,7 @@ def _pool(proxy: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -
         title,
         where,
         scope.layer,
-        Seen((), where),  # Caddy passes WebSocket handshakes on by itself
+        obstacles=Seen((), where),  # Caddy passes WebSocket handshakes on by itself
         wrappers=caddy_settings.wrappers(proxy, file),
         listeners=scope.listeners,
         path=scope.path,

@@ -49,6 +49,8 @@ def policies(
     added: list[tuple[str, str]] = []
     replacement: list[tuple[str, str]] = []
     for line in lines:
+        # the forms are `add_header NAME VALUE` and `more_set_headers "NAME: VALUE" ...`; HEADER is the name
+        # Content-Security-Policy, in lower case
         if line.name == "add_header" and len(line.arguments) > 1 and line.arguments[0].lower() == HEADER:
             added.append((line.arguments[1], line.where))
         elif line.name == "more_set_headers":

@@ -83,7 +83,11 @@ class Maps:
     """The ``map`` blocks of a configuration, and those of ``geo`` and ``split_clients``, which list values as well."""
 
     def __init__(self, blocks: Iterable[Directive]) -> None:
-        """Collect the ``map`` directives. Ignore those that lack a variable or a block."""
+        """Collect the ``map`` and ``geo`` directives. Ignore those that lack a variable or a block.
+
+        Both have the form ``map SOURCE $variable { KEY VALUE; ... }``, but ``geo`` may omit the source. The options
+        in a ``geo`` block, such as ``ranges``, define no value and are left out.
+        """
         # for each variable: the text that is looked up, and the entries of its block
         self._maps: dict[str, tuple[str, tuple[Directive, ...]]] = {}
         for block in blocks:
@@ -113,12 +117,17 @@ class Maps:
         """Return every text that can result from replacing the variables; ``None`` if they are unknown or too many.
 
         A variable has its ``values`` from ``set``, or else any value that its map lists.
+
+        For example, ``http://$pool/ws`` gives ``http://a/ws`` and ``http://b/ws`` if ``$pool`` can be ``a`` or ``b``.
+        ``depth`` counts the maps that have led to this text, because their values can contain variables too.
         """
         beginnings = [""]
         offset = 0
         for match in VARIABLE.finditer(text):
+            # a variable is written as ${name} or as $name
             name = (match[1] or match[2]).lower()
             options: tuple[str, ...] | None
+            # a variable that does not select the server, such as $request_uri, stays as it is written
             if name in _UNEXPANDED:
                 options = (match[0],)
             else:
@@ -131,7 +140,11 @@ class Maps:
         return tuple(dict.fromkeys(beginning + text[offset:] for beginning in beginnings))
 
     def _listed_values(self, name: str, values: Values, depth: int) -> tuple[str, ...] | None:
-        """Return the non-empty values that the map of a variable lists; ``None`` without any, or if one is unknown."""
+        """Return the non-empty values that the map of a variable lists; ``None`` without any, or if one is unknown.
+
+        An entry of an nginx ``map`` is ``KEY VALUE;``. The variables in a value are replaced as well, with ``values``
+        from ``set`` or through further maps. ``depth`` counts those maps, so that a cycle ends.
+        """
         if name not in self._maps or depth > _MAX_DEPTH:
             return None
         _, entries = self._maps[name]
@@ -174,12 +187,14 @@ def _look_up(source_value: str, entries: Iterable[Directive]) -> str | None:
         value = entry.arguments[0]
         if key == "default":
             default = value
+        # such a key is a regular expression
         elif key.startswith("~"):
             pattern = _compile_key(key)
             if pattern is None or len(source_value) > _MAX_PATTERN_CHARACTERS:
                 return None
             if by_pattern is None and pattern.search(source_value):
                 by_pattern = value
+        # a backslash escapes a key that would otherwise be special, such as "default"
         elif key.removeprefix("\\").lower() == source_value.lower():
             return value
     return default if by_pattern is None else by_pattern

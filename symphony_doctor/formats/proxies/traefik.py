@@ -77,6 +77,9 @@ def pools(
 
     ``points`` are Traefik's entry points. ``locate`` returns ``FILE:LINE`` for a group, such as ``routers``, and a name
     in that group.
+
+    A pool is the list of servers behind a service, with the routers that lead to it. ``layer`` tells which of the two
+    sections this is. An address with a Go template (``{{``) is unknown, so it only marks its pool as ``open_ended``.
     """
 
     def forwarding(name: str, router: Mapping[str, Any], wrappers: tuple[tuple[Wrapper, str], ...]) -> Forwarding:
@@ -84,12 +87,13 @@ def pools(
         title = f"router {redact(name)}"
         where = locate("routers", name)
         listeners, path = entrance(router, layer, points, where, redact)
-        # Traefik passes handshakes on by itself, and its timeouts do not end an established connection
+        # Nothing blocks a WebSocket: Traefik passes handshakes on by itself, and its timeouts do not end an established
+        # connection.
         return Forwarding(
             title,
             where,
             layer,
-            Seen((), where),
+            obstacles=Seen((), where),
             needs_tls=_needs_tls(layer, router),
             wrappers=wrappers,
             listeners=listeners,

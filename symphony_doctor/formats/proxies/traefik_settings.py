@@ -46,10 +46,12 @@ def policies(
     The first middleware that sets one wins, because it is the last to see the response. The policy is unknown if a
     middleware before that is not in this file. ``locate`` returns the line of a middleware.
     """
+    # ``options`` returns a mapping with its keys in lower case, and an empty one for any other value
     middlewares = options(section.get("middlewares"))
     remaining_names = _middleware_names(router)
     for _ in range(_MAX_MIDDLEWARES):
         if not remaining_names:
+            # no middleware sets a policy
             return Seen((), where)
         name = remaining_names.pop(0)
         if name not in middlewares:
@@ -59,6 +61,7 @@ def policies(
         value = headers.get("contentsecuritypolicy") or options(headers.get("customresponseheaders")).get(HEADER)
         if isinstance(value, str):
             return content_policy.parse(value, locate(name), redact)
+        # a chain stands for its members; the limit of the loop ends a cycle of chains
         remaining_names = [*_middleware_names(middleware.get("chain")), *remaining_names]
     return content_policy.unknown(where, "too many middlewares")
 

@@ -145,6 +145,7 @@ def detect(content: bytes) -> Iterator[Suspect]:
             # retry without the name, which ``_words`` may have inserted or unescaped
             lines = tuple(_lines_with(content, suspect.text, ""))
         if not lines:
+            # the document has this text only with escapes; such texts are searched for at the end
             escaped_texts[suspect.text] = suspect.kind
         suspects.update(Suspect(line, suspect.kind) for line in lines)
     if escaped_texts:
@@ -375,18 +376,23 @@ def _unexplained_pair(word: str) -> tuple[str, str] | None:
     A word is `name=value`, or a chain such as `header:token=value`, in which each part can name the next one.
     """
     is_variable_or_path = word.startswith("$") or (word[0] == "/" and word.count("/") > 1)
+    # a fingerprint is the doctor's own replacement for a secret
     if _FINGERPRINT.search(word) is not None or is_variable_or_path:
         return None
     if ">" in word and word[0] != "<":
         return None  # 'ACCOUNT > STREAM'
+    # the separators are `=`, `:` and `>`
     parts = _PAIR.split(word, maxsplit=_MAX_PAIRS)
     for position, written_name in enumerate(parts[:-1]):
         name = written_name.strip("\"'\\<-").removeprefix("/")
+        # such keys are `stream`, `subject` or `bucket`, for example
         if _KEY_OF_CHOSEN_NAME.search(name) is not None:
             return None  # the rest is a name that a tenant has chosen
-        has_scheme = "uthori" in name and position + 2 < len(parts)  # as in `Authorization:Basic=value`
+        # in `Authorization:Basic=value`, the value follows the scheme; the fragment matches either case and spelling
+        has_scheme = "uthori" in name and position + 2 < len(parts)
         written_value = parts[position + 2] if has_scheme else parts[position + 1]
         value = written_value.strip("\"'\\")
+        # prose has a colon, but neither an equals sign nor quotes
         may_be_prose = ":" in word and "=" not in word and written_value == value
         if value and _names_credential(name) and not _is_explained(name, value, in_sentence=may_be_prose):
             return name, value
@@ -405,19 +411,25 @@ _STRONG_NAME: Final = re.compile(r"pass|secr|tok|api|acc|enc|prev|priv|sign|pw|k
 
 
 def _is_explained(name: str, value: str, *, in_sentence: bool) -> bool:
-    """Tell whether the value after a credential's name is harmless: a constant, public, a count, or a word of prose."""
-    is_start_of_scheme = "bearer".startswith(value.rstrip(".…").lower())  # a text can be cut off there
+    """Tell whether the value after a credential's name is harmless: a constant, public, a count, or a word of prose.
+
+    ``in_sentence`` means that name and value may be part of prose, as in ``token: expired``.
+    """
+    # a text can be cut off within the word "Bearer", as in `Authorization: Bea…`
+    is_start_of_scheme = "bearer".startswith(value.rstrip(".…").lower())
     if _HARMLESS_VALUE.fullmatch(value) is not None or _is_public(value) or is_start_of_scheme:
         return True
     if name == "key_salt" and _KEY_SALT.fullmatch(value) is not None:
         return True  # the doctor's own salt is public
-    # after a weak name such as `key`, only a random value is suspicious
+    # after a weak name such as `key` or `auth`, without a strong part such as `api` or `pass`, only a long random value
+    # is suspicious
     if _WEAK_NAME.search(name) is not None and _STRONG_NAME.search(name) is None:
         return not _is_opaque(value, _MIN_KEY_CHARACTERS)
     if value.isdigit():
+        # a number is a count if it is short, or if its name is a plural such as `tokens`, but not `pass`
         is_plural = name.lower().endswith("s") and not name.lower().endswith("ss")
         return len(value) < _MIN_PASSWORD_DIGITS or is_plural
-    # a plain word counts as prose, unless the name before it is an identifier
+    # a plain word counts as prose, unless the name before it is an identifier such as `api_token` or `apiToken`
     return in_sentence and value.strip(".,!").isalpha() and not _IDENTIFIER.search(name)
 
 
@@ -470,9 +482,11 @@ def _run_kind(run: str, *, encoded: bool) -> Suspicion | None:
     if decoded is not None:
         if _PRIVATE_BLOCK.search(decoded) is not None:
             return Suspicion.KEY
+        # ``encoded`` keeps the search from decoding a second time
         first_suspect = next(_suspects_in_words(_words(decoded), encoded=True), None)
         return first_suspect.kind if first_suspect else None
-    # ignore the IDs inside a path or a name
+    # Split a path or a name at its separators, and ignore the parts that have a harmless form, such as hexadecimal IDs
+    # and plain words. The rest is suspicious if it is long and looks random.
     rest = "".join(part for part in _PART.split(run) if _KNOWN_FORM.fullmatch(part) is None)
     return Suspicion.OPAQUE if _is_opaque(rest, _MIN_OPAQUE_CHARACTERS) else None
 

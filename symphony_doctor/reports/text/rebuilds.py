@@ -16,6 +16,9 @@ def with_one_cause_per_rebuild(report: Report) -> Report:
     """Return the report in which the root findings that one rebuild of a node repairs form one problem.
 
     The most general of them becomes the cause of the others, so that the screen offers the rebuild only once.
+
+    A root finding is one without a cause. The others get ``only_waits``: they are repaired after it, but need not
+    follow from it.
     """
     new_causes: dict[str, str] = {}
     for findings in _roots_by_rebuilt_node(report).values():

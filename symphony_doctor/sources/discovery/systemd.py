@@ -84,6 +84,7 @@ def units(machine: Machine) -> tuple[SymphonyUnit, ...]:
         file = directories.file_of(name)
         if file is None:
             continue
+        # SYMPHONY is a pattern for the product's name
         has_symphony_name = any(map(SYMPHONY.search, (name, *aliases)))
         files = (file, *directories.drop_ins(name, aliases))
         texts = [_text(machine, path) for path in files]
@@ -115,12 +116,14 @@ class _UnitDirectories:
 
     def services(self, running: Iterable[str]) -> dict[str, list[str]]:
         """Return the services that may be Symphony's, each with its aliases. A template counts by its instances."""
+        # a service can be known from its file, its drop-in directory NAME.service.d, an enabling link or a process
         names = {*(entry.removesuffix(".d") for entry in self._files), *self.enabled, *running}
         aliases_by_service: dict[str, list[str]] = {}
         for name in sorted(names):
             match = _SERVICE.fullmatch(name)
             if match is None or match["instance"] == "":
                 continue  # not a service, or a template without an instance
+            # besides its name, the file of the service or of its template can make it a candidate
             mentions_symphony = SYMPHONY.search(name) or not self._candidates.isdisjoint((name, _template_of(name)))
             if mentions_symphony:
                 canonical_name = self._canonical_name(name)
@@ -191,9 +194,12 @@ def _enabled_services(machine: Machine, entries: Mapping[Path, Iterable[str]]) -
 def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: str) -> SymphonyUnit:
     """Describe the service ``name`` from its settings, with systemd's specifiers such as ``%i`` expanded.
 
-    ``files`` are the unit file and its drop-ins, from which ``unit`` was parsed.
+    ``files`` are the unit file and its drop-ins, from which ``unit`` was parsed. In the result, ``is_plain`` means
+    that systemd runs ``command`` as it stands. ``is_job`` marks a unit that runs once and ends.
+    ``may_use_common_directory`` means that its program may have the directory built in.
     """
     stem = name.removesuffix(".service")
+    # in symphony@node1.service, the instance is node1
     instance = stem.partition("@")[2] or None
     home = _home(machine, unit.last("User") or "root")
     specifiers = _specifiers(name, home)
@@ -212,6 +218,7 @@ def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: 
 
     arguments = command_of(unit.last("ExecStart"))[1:]
     may_name_path = any("/" in argument or "$" in argument for argument in arguments)
+    # the unit starts Symphony with nothing that could select a directory
     is_bare_symphony = program == "symphony" and instance is None and not may_name_path
     command = _plain_command(unit, variables, expand)
     expanded_texts = (*(command or ()), working_directory or "", *map(str, environment_files))
@@ -232,6 +239,7 @@ def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: 
         files=(*files, *environment_files),
         command=command or (),
         user_name=user,
+        # without a leading dash the directory must exist, unless systemd may create it
         needs_working_directory=unit.last("WorkingDirectory").startswith("/") and not creates_directory,
         is_plain=command is not None and not has_unknown_specifier,
     )
@@ -258,7 +266,9 @@ def _plain_command(
     has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
     # ExecStartPre may generate a file in /run anew for each start
     is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
+    # ``command_of`` strips systemd's prefixes, `env` and `sh -c`, so it differs from a plain split if there are any
     is_wrapped = command_of(line) != split(line)
+    # settings such as RootDirectory, BindPaths or DynamicUser change the paths, users or variables of the process
     has_special_surroundings = any(map(unit.last, _NOT_PLAIN))
     if has_unknown_variable or is_generated or is_wrapped or has_special_surroundings:
         return None
@@ -287,17 +297,22 @@ def _has_other_rights(unit: Unit) -> bool:
 def _candidate_directories(
     unit: Unit, working_directory: str | None, variables: Mapping[str, str], expand_specifiers: Callable[[str], str]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the directories that may have a unit's configuration, best first, each with the setting that names it."""
+    """Yield the directories that may have a unit's configuration, best first, each with the setting that names it.
+
+    ``variables`` are the unit's environment. ``expand_specifiers`` replaces those of systemd, such as ``%i``.
+    """
     for line in unit.settings.get("ExecStart", ()):
         command = [_expand_variables(expand_specifiers(argument), variables) for argument in command_of(line)]
         for directory in directories_in(command[1:], working_directory):
             yield directory, "named in ExecStart"
     if working_directory is not None:
         yield working_directory, "WorkingDirectory"
+    # the value of a variable can be a path too; there is no base for a relative one
     for directory in directories_in(list(variables.values()), None):
         yield directory, "Environment"
     for setting, base in (("StateDirectory", "/var/lib"), ("ConfigurationDirectory", "/etc")):
         for value in unit.words(setting):
+            # a value is NAME or NAME:SYMLINK, relative to the base
             name, _, _ = expand_specifiers(value).partition(":")
             yield f"{base}/{name}", setting
 

@@ -68,18 +68,25 @@ class ServerQuery(Struct, frozen=True):
 
         A user of the system account is tried first. Only if none works, the monitoring ports and the users of ordinary
         accounts are asked for the parts that they can see. Services are asked in both cases.
+
+        The services are Symphony's, which reports the replica count, and the extensions. In ``users``, ``given`` are
+        the operator's credentials, ``symphony`` is a user that the doctor has made for the Symphony account, and
+        ``owners`` are credentials for repairs.
         """
         async with TaskGroup() as tasks:
             symphony_users = [users.symphony] if users.symphony is not None else []
+            # this query does not depend on the system account, so it runs meanwhile
             early_service_query = tasks.begin("service", self._query_cluster_info(symphony_users))
             observations, has_system_access, ordinary_users = await self._query_as_system(users)
-            # credentials beside a given system user can only be meant for the service, so a failure is reported
+            # If one of the given users is of the system account, the others can only be meant for the service. So its
+            # failure is then reported.
             is_service_required = has_system_access and len(ordinary_users) < len(users.given)
             queries = [
                 self._query_cluster_info(ordinary_users, is_required=is_service_required),
                 self._ping_extensions([*ordinary_users, *users.owners]),
             ]
             if has_system_access:
+                # the system account has shown everything, so these users are only recorded as used
                 for user in ordinary_users:
                     observations.append(UsedAccess(Means.ACCOUNT_CREDENTIALS, user.label, user.account or ""))
             else:
@@ -98,6 +105,10 @@ class ServerQuery(Struct, frozen=True):
 
         If none is accepted, the observations are those of the first user that failed for another reason than being of
         an ordinary account. The refused logins of all users that were tried are always included.
+
+        Only the system account may ask for VARZ, so any VARZ proves success. A user is ``made`` if the doctor has
+        created it from a seed, and else given by the operator. The result lists the given users that are of ordinary
+        accounts or were not tried, so that the caller can query with them.
         """
         refusals: list[Observation] = []
         ordinary_users: list[Credentials] = []
@@ -117,10 +128,13 @@ class ServerQuery(Struct, frozen=True):
                     [*observations, *refusals, access], has_succeeded=True, ordinary_users=ordinary_users
                 )
             failures = {varz.reason: varz for varz in varz_results if isinstance(varz, Missing)}
+            # the user may be of the system account, but has failed; record if its credentials were refused or have
+            # expired
             if Reason.NOT_SYSTEM_ACCOUNT not in failures:
                 first_failure = first_failure or observations
                 refusals += [replace(access, failure=why) for why in failures.values() if why.reason in _REJECTIONS]
             elif user.made is None:
+                # the login works, but in an ordinary account
                 ordinary_users.append(user)
         return _SystemAttempt([*first_failure, *refusals], has_succeeded=False, ordinary_users=ordinary_users)
 
@@ -139,6 +153,7 @@ class ServerQuery(Struct, frozen=True):
     async def _query_as_account(self, user: Credentials) -> list[Observation]:
         """Return what a user of an ordinary account sees of the servers and the streams; nothing after an interrupt."""
         query = partial(query_account, self.finder, user, self.reading, self.seconds)
+        # ``control.do`` shows the progress, and returns the result of its last argument after an interrupt
         result = await self.reading.control.do("accounts", "reading streams", self.seconds, query, lambda _: None)
         if result is None:
             return []
@@ -161,6 +176,7 @@ class ServerQuery(Struct, frozen=True):
         query = partial(
             query_monitoring_ports, self.finder, self.files, self.outside, self.tls, self.reading, self.seconds
         )
+        # ``control.do`` shows the progress, and returns no answers after an interrupt
         answers = await self.reading.control.do(
             "servers", "reading monitoring ports", self.seconds, query, lambda _: []
         )
@@ -190,6 +206,7 @@ class ServerQuery(Struct, frozen=True):
         if not users:
             return []
         query = partial(cluster_info, self.finder, tuple(users), self.seconds)
+        # ``control.do`` shows the progress; after an interrupt, it returns the reason as ``Missing``
         info = await self.reading.control.do(
             "services", "reading the replica count", self.seconds, query, lambda why: why
         )

@@ -65,6 +65,7 @@ async def query_account(
     returned as that server's answer. Usually only the first connection lists the streams.
     """
     async with Session() as temporary_session, TaskGroup() as tasks:
+        # with --watch, a lasting session keeps the connections open between diagnoses
         session = reading.session or temporary_session
         connections: dict[str, Connection] = {}
         refusals: list[ServerAnswers] = []
@@ -107,6 +108,7 @@ async def _list_streams(
     """
     deadline = reading.pacer.deadline(seconds)
     if earlier_tasks:
+        # the earlier tasks get a head start of a tenth of the timeout
         finished_tasks, _ = await asyncio.wait(earlier_tasks, timeout=seconds / 10)
         earlier_listings = (task.result() for task in finished_tasks)
         if any(listing is not None and isinstance(listing.streams, Seen) for listing in earlier_listings):
@@ -130,6 +132,7 @@ async def _read_all_pages(connection: Connection, reading: Reading, deadline: De
             return StreamListing(connection.account, page)
         deadline.note_progress()
         streams += decoder.listed(connection.account, page)
+        # the meta leader names the streams whose own leaders did not respond in time
         unanswered_streams += page.missing or ()
         offset += page.limit
         is_last_page = page.limit <= 0 or offset >= page.total
@@ -166,6 +169,7 @@ async def _ping_servers(connections: Iterable[Connection], seconds: float) -> li
     for _ in range(2):
         new_ids = {*pings_through, *chain.from_iterable(pings_through.values())} - known_ids
         known_ids |= new_ids
+        # each call adds to ``pings_through`` until the servers in ``new_ids`` have responded, or the time is over
         await asyncio.gather(
             *(
                 _collect_pings(connection, new_ids, pings_through[connection.server_id], seconds)

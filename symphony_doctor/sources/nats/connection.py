@@ -173,6 +173,7 @@ async def _identify_user(
         if not request.done():
             # many operators allow monitoring tools $SYS.REQ.SERVER.PING.> alone
             only_ping = Permissions(Subjects(("$SYS.REQ.SERVER.PING.>",)))
+            # the account stays unknown
             return Connection(client, address, greeting, "", replace(credentials, permissions=only_ping))
         envelope = msgspec.json.decode(request.result().data, type=Envelope[UserInfo])
     except nats.errors.NoRespondersError:
@@ -265,6 +266,7 @@ class Connection:
         self.server_id = greeting.server_id
         self.account = account or ""
         may_address_by_id = self.permits(f"$SYS.REQ.SERVER.{self.server_id}.VARZ")
+        # a user who may not address a server by its ID must select it by name, so the names are then kept by server ID
         self.names = None if may_address_by_id else {self.server_id: greeting.server_name}
         self.record: Record | None = None
 
@@ -308,7 +310,7 @@ class Connection:
         options |= self._name_filter(server_id)
         body = msgspec.json.encode(options) if options else b""
         if not self.permits(subject):
-            # every monitoring user may ask for VARZ
+            # every monitoring user may ask for VARZ, so a user who may not is taken for one of an ordinary account
             is_monitoring_user = self.permits(_PING_VARZ)
             return Missing.of(Reason.NOT_ALLOWED, endpoint) if is_monitoring_user else self._not_system_account()
         try:
@@ -432,10 +434,15 @@ class Connection:
                     if enough(replies):
                         if not linger:
                             break
+                        # shorten the deadline; later replies do not extend it, because less than ``linger`` is then
+                        # left
                         if deadline.remaining > linger:
                             deadline = Deadline.after(linger)
-                    patience = max(grace, _MAX_SLOWDOWN * (now() - began)) if replies else math.inf
-                    message = await subscription.next_msg(timeout=max(0.001, min(patience, deadline.remaining)))
+                    seconds_for_next_reply = max(grace, _MAX_SLOWDOWN * (now() - began)) if replies else math.inf
+                    message = await subscription.next_msg(
+                        timeout=max(0.001, min(seconds_for_next_reply, deadline.remaining))
+                    )
+                    # the server reports that nobody subscribes to the subject
                     if _is_no_responders(message):
                         break
                     replies.append(message.data)

@@ -133,6 +133,7 @@ def _signers_in(node: NodeFiles, symphony_config: bytes) -> Signers:
         if not valid_tokens:
             continue
         newest = max(valid_tokens, key=lambda token: token.issued_at or 0)
+        # find a seed in the file whose public key may sign users under this JWT
         seed = signer_in(symphony_config, newest, user_signers(newest, operators))
         if seed is None:
             continue

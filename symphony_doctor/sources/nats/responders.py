@@ -32,6 +32,8 @@ async def read(ask: Ask, largest: Evidence[Connz]) -> Evidence[tuple[Responder, 
 
     ``largest`` is a page of CONNZ that begins with the client that has the most subscriptions. That number decides
     how many clients fit into one response. If not all fit, the busiest are read, and the result is marked as partial.
+
+    A responder is a subscription on which a client serves requests. ``ask`` requests a further page of CONNZ.
     """
     if isinstance(largest, Missing):
         return largest
@@ -63,6 +65,7 @@ def _responders(client: ConnzEntry) -> Iterator[Responder]:
     other counts if the client has published about one message for each that the subscription has received.
     """
     subscriptions = client.subscriptions_list_detail or ()
+    # a NATS service subscribes to the discovery subjects of the service API
     is_service = any(subscription.subject.startswith(_DISCOVERY_PREFIX) for subscription in subscriptions)
     # a client with an inbox publishes requests, so its messages need not be responses
     has_inbox = any(subscription.subject.startswith(_INBOX) for subscription in subscriptions)
@@ -74,6 +77,8 @@ def _responders(client: ConnzEntry) -> Iterator[Responder]:
         is_declared = is_queue and (is_service or subscription.subject.startswith(_SYMPHONY_PREFIXES))
         # the last request may still be in progress
         publishes_as_many = subscription.msgs > 0 and client.in_msgs >= max(1, 0.9 * (subscription.msgs - 1))
+        # a queue subscription is typical of a service, so it counts even if the client also sends requests
         is_responding = publishes_as_many and (is_queue or not has_inbox)
         if is_declared or is_responding:
+            # $G is the global account, which has the clients without an account
             yield Responder(client.account or "$G", subscription.subject, is_declared)

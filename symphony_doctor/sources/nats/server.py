@@ -98,6 +98,9 @@ async def ask(
 
     ``on_early_answers`` receives VARZ and ROUTEZ as soon as they arrive, because the rest can be slow. ``label`` names
     the server in the progress display.
+
+    The result has no address, because the server is asked by its ID. What CONNZ and RAFTZ show about clients and Raft
+    logs is stored within its ``server`` and ``jetstream``.
     """
     asked_at = time.time()
 
@@ -112,7 +115,7 @@ async def ask(
             transport.ask(server_id, "VARZ", answers.Varz, convert_varz, deadline),
             transport.ask(server_id, "ROUTEZ", answers.Routez, answers.routes, deadline),
         )
-        on_early_answers(ServerAnswers("", server=server, routes=routes))
+        on_early_answers(ServerAnswers(address="", server=server, routes=routes))
         return server, routes
 
     (server, routes), meta_group, health, clients, jetstream = await asyncio.gather(
@@ -133,7 +136,7 @@ async def ask(
         logs = await _read_raft_logs(transport, server_id, jetstream.value, reading.pacer, deadline)
         server = replace(server, value=replace(server.value, raft_logs=logs))
     return ServerAnswers(
-        "",
+        address="",
         server=server,
         routes=routes,
         jetstream=jetstream,
@@ -172,15 +175,19 @@ async def _read_clients(
             )
         return pages.setdefault(name, page)
 
+    # this fills ``pages`` with "closed", "subs" and "pending"
     await asyncio.gather(*(request(name, options) for name, options in closed.FIRST_REQUESTS.items()))
     closed_page = pages["closed"]
     by_subscriptions = pages["subs"]
+    # responders are the clients that serve requests; they can be found without the closed connections
     if isinstance(closed_page, Missing):
         return _Clients(lost=closed_page, responders=await responders.read(request, by_subscriptions))
+    # both calls can request further pages, which are added to ``pages``
     recent_connections, responding = await asyncio.gather(
         closed.history(request, closed_page.value), responders.read(request, by_subscriptions)
     )
     mask_secrets = partial(mask, fingerprint=reading.fingerprint)
+    # these are the connections that have ended with a problem, except the doctor's own
     lost_clients = answers.lost_clients(closed_page.value, reading.token, mask_secrets, OWN_NAME)
     return _Clients(
         lost=Seen(lost_clients, closed_page.where, read_at=closed_page.read_at),
@@ -250,6 +257,7 @@ async def _read_raft_logs(
             bytes_by_account[stream.account] += stream.last_sequence * message_bytes
     logs: list[RaftLog] = []
     for rank, (account, received_bytes) in enumerate(bytes_by_account.most_common(MAX_LOGS)):
+        # this account, and all that follow, have received too little for a large log
         if received_bytes < MUCH_WRITTEN:
             break
         async with pacer.round(("RAFTZ", rank)):
@@ -280,6 +288,7 @@ async def _current_jetstream(
     index = await _applied_index(transport, server_id, deadline)
     cache = reading.session.configs.get(server_id)
     if cache is not None and cache.index == index:
+        # read without configurations; the result counts if the cache has all streams, and the index is still the same
         pages = new_pages(cache.configs)
         jetstream = await read_jsz(pages)
         if not pages.lacks_configs:
@@ -288,6 +297,7 @@ async def _current_jetstream(
             if index_afterwards in {index, None}:
                 return jetstream
 
+    # without a valid cache, read with the configurations, and cache them if the response is complete
     jetstream = await read_jsz(new_pages())
     # the index is -1 while the server applies changes
     if index is not None and index > 0 and isinstance(jetstream, Seen) and jetstream.lacking is None:
@@ -330,6 +340,7 @@ async def _read_jsz(
         page_count = max(1, math.ceil(pages.total / PAGE))
         of_total = f" of {page_count}" if number > 1 else ""
         with reading.control.telling(label, f"reading JSZ page {number}{of_total}"):
+            # the pacer spaces the expensive requests to the servers
             async with reading.pacer.round(("streams", number)):
                 return await transport.ask(
                     server_id, "JSZ", jsz.Jsz, _unchanged, deadline,
@@ -355,6 +366,7 @@ async def _read_jsz(
     while isinstance(page, Seen):
         read_pages.append(_ReadPage(selection, page.value.account_keys))
         added_accounts = pages.add(page.value)
+        # the page with the single first account is always short, and does not mark the end
         is_short_page = "offset" in selection and added_accounts < PAGE
         has_all_accounts = 0 < page.value.total <= pages.accounts
         if is_short_page or has_all_accounts:

@@ -175,9 +175,11 @@ class _Setup(_Block):
         self.leafnodes = self.block(*_LEAFNODES)
         self.accounts = self.get("accounts")
         self.authorization = self.block("authorization")
+        # unlike other keys, these two spellings count only in lower case
         self.system_account_setting = config.get("system_account", fold_case=False) or config.get(
             "system", fold_case=False
         )
+        # ``unread`` is a part of the file that the doctor could not read, and that may have further settings
         self.is_fully_read = config.unread is None
         self.account_blocks = [entry.value for entry in self._account_entries() if isinstance(entry.value, Map)]
         # accounts is either a list of names, or a map from names to blocks
@@ -299,6 +301,7 @@ def _check_conflicts_with_operator(setup: _Setup) -> Iterator[Problem]:
     mappings = setup.get("mappings", "maps")
     if mappings is not None:
         yield Problem(mappings.position, f"mappings: {reason}")
+    # if there are accounts, their problem covers the users as well
     if setup.users and not setup.account_names:
         yield Problem(setup.users[0].value.position, f"users: {reason}")
     callout = setup.authorization.get("auth_callout", "auth_hook")
@@ -316,7 +319,11 @@ def _check_conflicts_with_operator(setup: _Setup) -> Iterator[Problem]:
 def _check_system_account(
     setup: _Setup, operators: Sequence[Jwt], operator_setting: Value, resolver: Value | None
 ) -> Iterator[Problem]:
-    """Yield a problem if the system account differs from the operator's, is missing, or its JWT cannot be found."""
+    """Yield a problem if the system account differs from the operator's, is missing, or its JWT cannot be found.
+
+    The account comes from ``system_account`` in the file, or else from the JWT of the first operator. A full or caching
+    resolver needs one. ``operator_setting`` is the place to report if the file has no such setting.
+    """
     setting = setup.system_account_setting
     if isinstance(setting, Unknown):
         return
@@ -364,6 +371,7 @@ def _check_system_account_without_operator(setup: _Setup) -> Iterator[Problem]:
         return
     if name not in {*setup.account_names, _GLOBAL_ACCOUNT}:
         reason = "system_account: accounts has no account of this name"
+        # a public key in place of a name suggests that the operator is what the file lacks
         if is_public(name, Kind.ACCOUNT):
             reason = "operator: it is not set, but system_account is the public key of an operator's account"
         yield Problem(setting.position, reason)
@@ -445,6 +453,7 @@ def _check_no_auth_user(setup: _Setup, setting: Value | None) -> Iterator[Proble
 def _check_gateway(setup: _Setup) -> Iterator[Problem]:
     """Yield the problems of the ``gateway`` block: it needs a port, complete remotes, and the name of the cluster."""
     gateway = setup.gateway
+    # there is no block, or a part of it could not be read and may have any setting
     if gateway.map is None or gateway.map.unread is not None:
         return
     position = gateway.map.position
@@ -482,6 +491,7 @@ def _check_cluster(setup: _Setup) -> Iterator[Problem]:
     cluster = setup.cluster
     yield from _check_single_login(cluster.block("authorization"), "cluster")
     yield from _check_single_login(setup.gateway.block("authorization"), "gateway")
+    # the server does not support response permissions on routes
     permissions = cluster.get("permissions")
     if isinstance(permissions, Map):
         responses = permissions.get("allow_responses", "publish_allow_responses")
@@ -556,6 +566,7 @@ def _check_jetstream_domain(setup: _Setup) -> Iterator[Problem]:
 
 def _check_clustered_jetstream(setup: _Setup) -> Iterator[Problem]:
     """Yield what JetStream lacks to run in a cluster: routes, the names of server and cluster, or valid options."""
+    # a setting is certainly absent only if the whole file was read, with its includes
     if not setup.has_jetstream or not setup.is_fully_read:
         return
     yield from _check_routes(setup)
@@ -566,6 +577,7 @@ def _check_clustered_jetstream(setup: _Setup) -> Iterator[Problem]:
         yield Problem(position, "server_name: a cluster with JetStream needs it", key="server_name")
     # the gateway's name serves as that of the cluster
     lacks_cluster_name = setup.cluster.lacks("name") and setup.gateway.lacks("name")
+    # a part of the block that could not be read may have the name
     if lacks_cluster_name and setup.cluster.map.unread is None:
         yield Problem(position, "cluster.name: a cluster with JetStream needs it", key="cluster.name")
     jetstream = setup.block("jetstream")
@@ -573,7 +585,7 @@ def _check_clustered_jetstream(setup: _Setup) -> Iterator[Problem]:
     hint_text = str(scalar(hint) or "").lower()
     if hint is not None and hint_text not in {"", "no_extend", "will_extend"}:
         yield Problem(hint.position, "jetstream.extension_hint: expected no_extend or will_extend")
-    catchup_bytes = jetstream.number(0, "max_outstanding_catchup")
+    catchup_bytes = jetstream.number(0, "max_outstanding_catchup")  # 0 if not set, None if unknown
     if catchup_bytes is not None and catchup_bytes < 0:
         yield Problem(position, "jetstream.max_outstanding_catchup: must not be negative")
 
@@ -603,6 +615,7 @@ def _check_default_domains(setup: _Setup) -> Iterator[Problem]:
             if not is_public(entry.key, Kind.ACCOUNT):
                 yield Problem(entry.position, "default_js_domain: expected public keys of accounts")
             continue
+        # without an operator, the file must define the account, unless it is the global one
         account = _get(setup.accounts, entry.key, fold_case=False)
         domain = scalar(entry.value)
         if entry.key not in {*setup.account_names, _GLOBAL_ACCOUNT}:
@@ -614,6 +627,7 @@ def _check_default_domains(setup: _Setup) -> Iterator[Problem]:
 def _check_websocket(setup: _Setup) -> Iterator[Problem]:
     """Yield the problems of a WebSocket port: with its TLS, its allowed origins, its logins and its headers."""
     websocket = setup.block("websocket", "ws")
+    # there is no block or no port, or a part of the block could not be read and may have any setting
     if websocket.map is None or not websocket.listens or websocket.map.unread is not None:
         return
     no_tls = websocket.get("no_tls")
@@ -624,6 +638,7 @@ def _check_websocket(setup: _Setup) -> Iterator[Problem]:
     yield from _check_no_auth_user(setup, websocket.get("no_auth_user"))
     yield from _check_login_beside_users(setup, websocket, "websocket")
     cookie = websocket.get("jwt_cookie")
+    # an empty tuple means that there is certainly no operator; ``None`` would mean unknown
     cannot_verify_jwts = setup.operators == () and setup.lacks("trusted", "trusted_keys")
     if cookie is not None and scalar(cookie) and cannot_verify_jwts:
         yield Problem(cookie.position, "websocket.jwt_cookie: it needs an operator")
@@ -660,6 +675,7 @@ def _check_login_beside_users(setup: _Setup, block: _Block, name: str) -> Iterat
 def _check_mqtt(setup: _Setup) -> Iterator[Problem]:
     """Yield the problems of an MQTT port: a missing server name, its logins, missing JetStream, and its limits."""
     mqtt = setup.block("mqtt")
+    # there is no MQTT port, or a part of the file could not be read and may have any setting
     if mqtt.map is None or not mqtt.listens or not setup.is_fully_read:
         return
     position = mqtt.map.position
@@ -710,6 +726,7 @@ def _check_leafnodes(setup: _Setup) -> Iterator[Problem]:
         yield from _check_leafnode_login_with_operator(leafnodes)
         yield from _check_remote_account_keys(remotes)
     elif are_accounts_known:
+        # each of these blocks can name an account
         yield from _check_local_accounts(setup, (authorization.map, *users, *remotes))
 
 
