@@ -97,7 +97,8 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     known_accounts = {seen.value for seen in system_accounts.values()}
     known_accounts.update(*(seen.value for seen in accounts_by_node.values()))
     if account_gaps:
-        # an unread node may have the JWT of an account, unless the log of the meta group has no stream of it
+        # An unread node may have the JWT of an account. So treat every account with a stream in the log of the meta
+        # group as known. If that log shows no streams at all, nothing can be decided
         with_assigned_streams = {stream.account for stream in cluster.streams if stream.assigned}
         if not with_assigned_streams:
             return
@@ -183,6 +184,7 @@ def _orphan_finding(
             EvidenceEntry(node, stores[node].where, "directories of known accounts", f"{account}/") for node in nodes
         ),
         remedies=_remedies(cluster, inventory, account, store_paths, nodes, deleted_jwt),
+        # None leaves the severity of the check
         severity=Severity.ERROR if is_unhealthy else None,
         decision="Decide whether the account is still needed. The report has the steps for both cases",
     )
@@ -222,6 +224,7 @@ def _remedies(
     Both depend on whether the meta group knows its streams. A restarted server deletes those that it does not know,
     and a purge reaches only those that it knows.
     """
+    # the streams of the account on the disks, and those of them that the meta group knows
     stored = inventory.stored_by_account.get(account, frozenset())
     assigned = stored & inventory.assigned
     if stored == assigned:
@@ -380,6 +383,7 @@ def _count_stored_streams(cluster: Cluster) -> dict[str, Counter[str]]:
     for node in cluster.nodes:
         if not isinstance(node.stream_directories, Seen) or not isinstance(node.jetstream, Seen):
             continue
+        # ``reported_accounts`` returns a set only for a truncated JSZ response
         is_report_complete = node.jetstream.value.enabled and reported_accounts(node.jetstream) is None
         if not is_report_complete:
             continue
@@ -409,13 +413,16 @@ def _missing_jwt_findings(
     served_streams: Mapping[str, Counter[str]],
     known_accounts: set[str],
 ) -> Iterator[Finding]:
-    """Yield a finding for each account with served streams that is neither in ``known_accounts`` nor preloaded."""
+    """Yield a finding for each account with served streams that is neither in ``known_accounts`` nor preloaded.
+
+    ``served_streams`` counts the streams that the servers report, by account and node.
+    """
     without_jwt = served_streams.keys() - known_accounts
     for node in cluster.nodes:
         without_jwt -= {entry.account for entry in items_of(node.preload)}
     if not without_jwt:
         return
-    # a server keeps the last JWT of an account in memory
+    # a server keeps the last JWT of an account in memory, and reports it as "unresolved" once its resolver lacks it
     last_jwts: dict[str, Token] = {}
     for jetstream in servers.values():
         last_jwts.update((token.subject, token) for token in jetstream.value.unresolved)
@@ -431,12 +438,16 @@ def _missing_jwt_finding(
 
     Its users are certainly refused only if the JWT has expired, or the account was deleted. A server whose file was
     merely removed continues with the JWT in its memory.
+
+    ``last_jwt`` is that JWT in memory, if a server has reported it.
     """
+    # a resolver keeps the JWT of a deleted account, which still gives its name and its dates
     deleted_jwt = _deleted_jwt(cluster, account)
     token = last_jwt
     if not token and deleted_jwt:
         token = deleted_jwt.token
     name = token_words(token) if token is not None else short_key(account)
+    # None unless the JWT has expired already
     expiry = validity(None, token.expires_at, cluster.observed_at, soon_days=0) if token is not None else None
     if expiry:
         _, expiry_text = expiry
@@ -503,6 +514,7 @@ def resolver_fetch_off(cluster: Cluster, *, margin_seconds: float = 0.1) -> Iter
     servers = yield from require(cluster, lambda node: node.server)
     for node in cluster.nodes:
         server = servers.get(node.name)
+        # VARZ decides if the server has answered, else the log. None means that there was no reload
         evidence = _reload_in_report(node, server, margin_seconds) if server else _reload_in_log(node)
         if evidence is None:
             continue
@@ -536,6 +548,7 @@ def _reload_in_log(node: Node) -> EvidenceEntry | None:
                 events.append((entry.until, log.path))
             elif entry.kind in {EntryKind.STARTED, EntryKind.STOPPED, EntryKind.KILLED, EntryKind.EXITED}:
                 events.append((entry.until, ""))
+    # only the latest event counts. Its path is empty if it is a start or an end
     _, log_with_reload = max(events, default=(0.0, ""))
     if not log_with_reload:
         return None

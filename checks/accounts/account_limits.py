@@ -66,13 +66,15 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
         # the number of clients matters only if some account limits it
         if with_client_limit and server.value.account_connections is None:
             yield Gap(node, Missing.of(Reason.REQUEST_TIMED_OUT, "STATZ"))
+    # the number of clients, by node and then by account
     connections = {node: dict(server.value.account_connections or ()) for node, server in sorted(servers.items())}
     for account in with_client_limit:
         clients_by_node = {node: counts[account.key] for node, counts in connections.items() if counts.get(account.key)}
         yield from _client_limit_findings(cluster, account, clients_by_node, most_percent)
 
     streams_by_account = by_key((stream.account, stream) for stream in cluster.streams)
-    # a locked account has streams, but allows no connections
+    # A limit of 0 connections locks an account; a negative one is unlimited. A lock is reported only if the account has
+    # streams
     locked_accounts = [
         account.key
         for account in cluster.accounts
@@ -120,12 +122,13 @@ def _stream_limit_findings(
 def _consumer_limit_findings(
     cluster: Cluster, account: Account, streams: list[Stream], most_percent: float
 ) -> Iterator[Finding]:
-    """Yield a finding for each tier of an account in which a stream has ``most_percent`` of its allowed consumers.
+    """Yield findings on the streams of an account that have ``most_percent`` of their allowed consumers, or more.
 
-    The servers apply that limit to each stream separately. Tier 0 applies to all streams.
+    The servers apply that limit to each stream separately. An account can have several tiers, which are limits for one
+    number of replicas; tier 0 applies to all. The streams of each tier share one finding.
     """
     if not any(tier.max_consumers > 0 for tier in account.token.tiers):
-        return
+        return  # unlimited
     counts = consumer_counts(cluster, account, streams)
     nearly_full = [count for count in counts if 100 * count.used >= most_percent * count.limit]
     for tier in account.token.tiers:
@@ -135,9 +138,10 @@ def _consumer_limit_findings(
 
 
 def _consumer_finding(cluster: Cluster, account: Account, counts: list[ConsumerCount]) -> Finding:
-    """Return one finding on consumer ``counts`` that are near or at their limits. Its title is about the fullest.
+    """Return one finding on consumer ``counts`` that are near or at their limits. Its title is about the highest.
 
-    A count in the stream's own tier comes first, because that is the tier of its usual consumers.
+    An account can have separate limits for each number of replicas, called tiers (R1, R3). Each count is that of one
+    stream in one tier. A count in the stream's own tier is preferred, because that is the tier of its usual consumers.
     """
     fullest = max(counts, key=lambda count: (count.is_own_tier, count.used, count.stream.name))
     refused = "new consumers of this stream"
@@ -159,6 +163,7 @@ def _consumer_finding(cluster: Cluster, account: Account, counts: list[ConsumerC
     if not has_tiers:
         return finding
     counts_of_stream = [count for count in counts if count.stream is fullest.stream]
+    # add the stream's other full tiers, and lower the severity if its own tier has room
     return _with_tiers(finding, account, fullest, counts_of_stream)
 
 
@@ -174,9 +179,10 @@ def _consumer_evidence(counts: list[ConsumerCount]) -> Iterator[EvidenceEntry]:
 
 
 def _with_tiers(finding: Finding, account: Account, fullest: ConsumerCount, counts: list[ConsumerCount]) -> Finding:
-    """Extend the finding on the ``fullest`` tier of a stream to all its full tiers, which ``counts`` has.
+    """Extend the finding on one stream's consumer limit from its ``fullest`` tier to all its full tiers in ``counts``.
 
-    It becomes a warning if the stream's own tier has room, because no client may need a consumer of another tier.
+    A tier is an account's set of limits for one number of replicas, such as R3. The finding becomes a warning if the
+    stream's own tier has room, because no client may need a consumer of another tier.
     """
     detail = finding.detail
     for count in counts:
@@ -185,6 +191,7 @@ def _with_tiers(finding: Finding, account: Account, fullest: ConsumerCount, coun
                 f" Tier {count.tier_name}, for consumers with {plural(count.replicas, 'replica')}, allows "
                 f"{count.limit} and counts {count.used}."
             )
+    # an older server fills such a tier with the consumers of other tiers, which needs an explanation
     if any(count.counts_all_tiers and not count.is_own_tier for count in counts):
         corrected_in = server_versions.COUNTS_CONSUMERS_BY_TIER.since[0]
         detail += f" Before {corrected_in}, the server counts the consumers of all tiers against each limit."
@@ -256,7 +263,7 @@ def _limit_finding(
     """
     if used >= limit:
         detail = f"{consequence[0].upper()}{consequence[1:]}."
-        severity = None
+        severity = None  # that of the check, an error
     else:
         detail = f"At the limit, {consequence}."
         severity = Severity.WARNING

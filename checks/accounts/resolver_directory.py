@@ -57,13 +57,15 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
     logs_by_node = yield from require(cluster, lambda node: node.log)
     accounts_by_node = yield from require(cluster, lambda node: node.accounts)
     for node in cluster.nodes:
+        # a resolver that lists no account at all cannot open its directory
         if isinstance(node.accounts, Missing) and _is_empty_list(node.accounts):
             yield _empty_list_finding(node.name, node.accounts)
 
     all_accounts = frozenset[str]().union(*(seen.value for seen in accounts_by_node.values()))
     for name in sorted(logs_by_node.keys() & accounts_by_node.keys()):
         stored_accounts = accounts_by_node[name].value
-        # a logged failure still matters if the node lacks the account that it is about
+        # ``about`` is the account that a logged failure names, or empty. It no longer matters once the node has that
+        # account
         failures = [
             event
             for event in events_of(logs_by_node[name].value, LogKind.RESOLVER)

@@ -153,9 +153,12 @@ def retired_keys(cluster: Cluster) -> dict[str, tuple[str, ...]]:
     """Return the signing keys that the operator does not list, each with its accounts that have no trusted JWT.
 
     A key is ignored if none of these accounts has a stream, as with the key of a discarded operator.
+
+    Such a key was removed from the operator's JWT, while accounts still depend on it.
     """
     accounts_by_issuer = account_issuers(cluster)
     unlisted_issuers = untrusted_issuers(cluster, accounts_by_issuer)
+    # an account can have several JWTs, and one from a trusted issuer is enough
     trusted_accounts: set[str] = set()
     for issuer in accounts_by_issuer.keys() - unlisted_issuers:
         trusted_accounts |= accounts_by_issuer[issuer]
@@ -163,6 +166,7 @@ def retired_keys(cluster: Cluster) -> dict[str, tuple[str, ...]]:
     retired = {}
     for issuer in sorted(unlisted_issuers):
         accounts = accounts_by_issuer[issuer] - trusted_accounts
+        # None means that the accounts with streams are unknown
         may_have_streams = used_accounts is None or not accounts.isdisjoint(used_accounts)
         if accounts and may_have_streams:
             retired[issuer] = tuple(sorted(accounts))

@@ -63,10 +63,12 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     intervals = _intervals_of_full_resolvers(configs)
     slow_nodes = tuple(sorted(name for name, interval in intervals.items() if interval.value > most_seconds))
     short_intervals = {name: interval for name, interval in intervals.items() if name not in slow_nodes}
+    # among the allowed intervals, the nodes outside the largest group with equal values
     deviating_nodes = differing(groups(short_intervals, float))
     if not slow_nodes and not deviating_nodes:
         return
     is_single_deviation = len(deviating_nodes) == 1 and not slow_nodes
+    # only this node sets an interval, because later edits have removed or spoiled that of the others
     majority_lost_value = is_single_deviation and _is_last_with_interval(cluster, deviating_nodes[0], intervals.keys())
     if majority_lost_value:
         # the single node is right, and all others deviate
@@ -75,9 +77,12 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     finding = _interval_finding(intervals, slow_nodes, deviating_nodes, most_seconds)
     (remedy,) = finding.remedies
     if majority_lost_value:
+        # a change of the majority is for the operator to decide, so `fix --yes` does not apply it
         yield replace(finding, remedies=(replace(remedy, is_choice=True),))
         return
+    # if unread nodes could show that the deviating ones are right, the remedy is to read them first
     finding = replace(finding, remedies=if_outvoted(cluster, Kind.NATS_CONFIG, deviating_nodes, remedy))
+    # an allowed interval may have been changed on purpose, so copying it to the others is offered too
     yield finding if slow_nodes else _with_choice_of_interval(cluster, finding, intervals)
 
 
@@ -118,7 +123,9 @@ def _interval_finding(
 def _with_choice_of_interval(cluster: Cluster, finding: Finding, intervals: dict[str, Seen[float]]) -> Finding:
     """Let the operator choose between reverting an interval and copying it, if it may have been changed on purpose.
 
-    Otherwise return the finding unchanged. A node that does not set the interval has not chosen one.
+    ``finding`` names the nodes whose resolver interval differs from the usual one, and has the remedy that reverts it.
+    A change may be on purpose if the node sets the interval itself, works, and has a newer nats.config than a usual
+    node. Without such a node, the finding is returned unchanged.
     """
     usual_nodes = sorted(intervals.keys() - set(finding.nodes))
     nodes_with_setting = [name for name in finding.nodes if setting_of(node_of(cluster, name), _KEY) is not None]
@@ -127,6 +134,7 @@ def _with_choice_of_interval(cluster: Cluster, finding: Finding, intervals: dict
         return finding
     shown = {name: _duration_text(interval.value) for name, interval in intervals.items()}
     changed_nodes_by_value = by_key((shown[name], name) for name in changed_nodes)
+    # for each new value, one remedy copies it to all nodes that have another
     copy_remedies = []
     for new_value, sources in changed_nodes_by_value.items():
         targets = [name for name, value in shown.items() if value != new_value]

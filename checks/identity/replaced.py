@@ -89,10 +89,15 @@ def _files_have(files_by_node: Mapping[str, tuple[str, ...]]) -> str:
 
 
 def _consequence(cluster: Cluster, identity: DataIdentity, not_restarted: list[str]) -> str:
-    """Describe what a start with the present files would do, and warn of it."""
+    """Describe what a start with the present files would do, and warn against restarting the nodes ``not_restarted``.
+
+    The files are foreign: they have another identity than the stored data. The effect depends on what is foreign: the
+    operator in nats.config, else its system account, else only the keys in symphony.config.
+    """
     with_foreign_nats_config = [
         node_of(cluster, name) for name, files in identity.foreign_files.items() if "nats.config" in files
     ]
+    # these streams belong to accounts that the operator in the foreign nats.config does not trust
     refused_streams = chain.from_iterable(identity.refused_streams(node) for node in with_foreign_nats_config)
     refused_accounts = {key.account for key in refused_streams}
     if refused_accounts:
@@ -147,6 +152,7 @@ def runs_with_other_identity(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not names:
         return
     count = len(names)
+    # "foreign" means with another identity than the data on the node
     has_right_files = identity.foreign_files.keys().isdisjoint(names)
     cause = f"{verb(count, 'Its', 'Their')} files were corrected after the start. " if has_right_files else ""
     yield node_finding(

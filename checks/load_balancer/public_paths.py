@@ -144,6 +144,7 @@ def _judge_public_addresses(cluster: Cluster, protocol: Protocol) -> Iterator[Fi
         yield Gap(None, Missing.of(Reason.NOT_GIVEN, detail=f"public address for {protocol} (--url)"))
     does_any_work = any(path.failure is None for path in paths)
     for path in paths:
+        # None if the address works, a Failure if the load balancer is at fault, and Missing if the error proves nothing
         failure = failure_of(path)
         is_given = path.source is PathSource.GIVEN
         if does_any_work and isinstance(failure, Missing) and not is_given:
@@ -154,9 +155,11 @@ def _judge_public_addresses(cluster: Cluster, protocol: Protocol) -> Iterator[Fi
         elif isinstance(failure, Failure):
             yield _failure_finding(cluster, path, failure)
         elif failure is not None:
-            # only an address that the user specified must be reachable
+            # An inconclusive error is a gap. Only for an address that the user specified does it count as a failed
+            # read; NOT_ASKED marks a gap as optional data
             state = failure.state if is_given else State.NOT_ASKED
             yield Gap(None, failure if failure.reason is Reason.NOT_GIVEN else Missing(state, failure.why))
+        # the address works, but this machine does not trust the CA of its certificate
         elif path.distrust is not None:
             yield Gap(None, Missing(State.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
 
@@ -172,11 +175,15 @@ def _failure_finding(cluster: Cluster, path: ClientPath, failure: Failure) -> Fi
     If the fault can come from the nodes, the finding names those that also fail without the load balancer, so that
     their findings can explain it.
     """
+    # by node: whether its port works without the load balancer, or None if that is unknown
     works_directly = {node.name: _works(cluster, node, path.protocol) for node in cluster.nodes}
     working_nodes = [name for name, works in works_directly.items() if works]
+    # an HTTP error may be the nodes' own, unless one of them is known to work
     passes_on_error = path.protocol is Protocol.HTTP and path.status is not None and not working_nodes
+    # "unforwarded" means that the load balancer accepts the connection and gets no response from a node
     may_come_from_nodes = failure.is_unforwarded or passes_on_error
     failing_nodes = [name for name, works in works_directly.items() if works is False] if may_come_from_nodes else []
+    # without such a possible cause, the finding is independent: it is never shown as the symptom of another
     may_have_other_cause = (
         bool(failing_nodes) or _forwards_to_unknown_address(cluster) or path.protocol is not Protocol.HTTP
     )
@@ -186,11 +193,12 @@ def _failure_finding(cluster: Cluster, path: ClientPath, failure: Failure) -> Fi
     if 0 < path.failures < path.attempts:
         title += f" ({path.failures} of {path.attempts} connections)"
         detail = "Some clients will fail, and others connect."
+    # clients with a special setting can still connect, so this is only a warning
     if failure.is_partial:
         detail = "Only clients with the option to begin with the TLS handshake can connect."
     if working_nodes and failure.is_unforwarded:
         detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working_nodes)}."
-    # one cause breaks all protocols of a host in the same way
+    # such a fault breaks all protocols of a host in the same way, so their findings share the host as subject
     affects_whole_host = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
     actual = path.failure.why if path.failure is not None else failure.symptom
     log_hint = " (its error log shows where it connects to)" if failure.is_unforwarded else ""
@@ -242,6 +250,7 @@ def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remed
         return ()
     title = "Reload the load balancer: it keeps the old addresses of nodes until it resolves their names again"
     file = next((balancer.content for balancer in items_of(cluster.load_balancers) if balancer.path == path.file), None)
+    # a command is offered only for a known program that systemctl can reload
     if not isinstance(file, Seen) or file.value.program not in _RELOADED:
         return (Remedy(title, ()),)
     servers = chain.from_iterable(pool.servers for pool in file.value.pools)
@@ -255,14 +264,17 @@ def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remed
 def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
     """Return the finding for a certificate at a public address that every client rejects, whichever CAs it trusts.
 
-    If the certificate is that of a node, only its names are judged: SV003 reports its dates.
+    The faults are tried in this order: a wrong name, expiry, an expired issuer, and a start in the future. Return
+    ``None`` without a fault, without a certificate, or if the address leads to another cluster. If the certificate is
+    that of a node, only its names are judged: SV003 reports its dates.
     """
     if isinstance(path.certificate, Missing) or path.is_foreign:
         return None
     certificate = path.certificate.value
     now = cluster.observed_at
     is_of_node = any(other.digest == certificate.digest for other in _certificates_of_nodes(cluster))
-    # a listener without a name is tried at an address that users may never type
+    # An IP address from a proxy's file belongs to a listener without a name. Users may never type it, so the
+    # certificate need not contain it
     is_name_known = path.source is not PathSource.PROXY_FILE or not is_address(path.host)
     if is_name_known and not certificate.is_valid_for(path.host):
         state = f"is not valid for {path.host}"
@@ -275,6 +287,7 @@ def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
         state = "has expired"
         expected = "a valid certificate"
         actual = f"expired {days} d ago"
+    # an expired issuer counts only if this machine has rejected the certificate too
     elif path.distrust is not None and (expired_issuers := _expired_issuers(certificate, now)):
         state = "has an expired certificate in its chain"
         expected = "a valid chain"
@@ -293,6 +306,7 @@ def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
         subject=Subject("certificate", f"{path.host} ({owner})"),
         evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}: {certificate.subject}", expected, actual),
         remedies=Remedy(f"Install a valid certificate that contains {path.host} {place}", ()),
+        # an independent finding is never shown as the symptom of another one
         is_independent=path.protocol is Protocol.HTTP or is_of_node,
     )
 
@@ -309,15 +323,18 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
     be an unknown root, so there is only a warning, and only if the user has given a CA with --tlsca.
     """
     certificate = path.certificate.value if isinstance(path.certificate, Seen) else None
+    # without ``distrust``, this machine has accepted the certificate
     if certificate is None or certificate.chain is None or path.distrust is None:
         return None
     node_certificates = list(_certificates_of_nodes(cluster))
+    # ``signers`` has the issuer, and one more entry for each CA certificate that the address has sent along
     issuer = certificate.chain.signers[0]
     came_alone = len(certificate.chain.signers) == 1 and not issuer.is_root
     is_of_node = any(other.digest == certificate.digest for other in node_certificates)
     if not came_alone or is_of_node:
         return None
     node_signers = chain.from_iterable(other.chain.signers for other in node_certificates if other.chain is not None)
+    # ``is_root`` is None if it is unknown
     is_known_intermediate = any(signer.is_root is False and signer.matches(issuer) for signer in node_signers)
     is_certain = certificate.chain.is_public or is_known_intermediate
     if not (is_certain or path.has_given_ca):
@@ -334,6 +351,7 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
             f"Append the certificate of {issuer.name}{source} to the load balancer's own, and reload it", ()
         ),
         severity=Severity.ERROR if is_certain else Severity.WARNING,
+        # an independent finding is never shown as the symptom of another one
         is_independent=path.protocol is Protocol.HTTP,
     )
 

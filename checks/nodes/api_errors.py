@@ -89,6 +89,8 @@ def api_requests_refused(
         if not is_mostly_refused:
             continue
         measurements = [f"{counters.errors:,} of {counters.total:,} refused since the servers started"]
+        # The counters run since the start, so the errors may be old. With an earlier sample, they must still grow. An
+        # account that is new since then shows no growth
         if earlier_counters is not None:
             earlier = earlier_counters.get(account, counters)
             refused = counters.errors - earlier.errors
@@ -108,6 +110,7 @@ def _refusals_finding(
     It is only information if the account has a bucket without direct reads, where a missing key counts as an error.
     """
     name = account_words(cluster, account)
+    # the maximum keeps the result at or below 100
     refused_percent = 100 * counters.errors // max(counters.total, counters.errors)
     bucket = _indirect_bucket(cluster, account)
     if bucket:

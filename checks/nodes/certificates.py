@@ -74,6 +74,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     s_client` sees route, WebSocket and UI ports; a client port sends a greeting before TLS.)
     """
     certificates = yield from require(cluster, lambda node: node.certificates)
+    # group the places by certificate, so that a shared one gets one finding. The key becomes its subject
     uses: dict[tuple[str, str], _CertificateUse] = {}
     for name, seen in sorted(certificates.items()):
         for entry in seen.value:
@@ -82,10 +83,12 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
                 # VARZ reports only an expiry date, so such a certificate is identified by its node and port
                 key = ("certificate", certificate.digest) if certificate.digest else ("node", f"{name}/{entry.port}")
                 uses.setdefault(key, _CertificateUse(certificate, [])).places.append((name, entry))
+            # a certificate that could not be read is a gap, but one that does not exist is not
             elif not entry.certificate.is_absence:
                 yield Gap(name, entry.certificate)
     yield from _expired_issuers(cluster, certificates, soon_days)
     for (subject_kind, subject_name), use in sorted(uses.items()):
+        # None if the dates are fine, else a severity and a text such as "expires in 3 days"
         problem = validity(use.certificate.not_before, use.certificate.not_after, cluster.observed_at, soon_days)
         if problem is not None:
             yield _expiry_finding(cluster, certificates, use, Subject(subject_kind, subject_name), problem, soon_days)
@@ -99,9 +102,11 @@ def _expiry_finding(
     problem: tuple[Severity, str],
     soon_days: int,
 ) -> Finding:
-    """Return the finding for a certificate with a problem of its dates.
+    """Return the finding for a certificate that has expired, expires within ``soon_days``, or is not valid yet.
 
-    If every affected node has a renewed certificate in its file already, the remedy is only a restart.
+    ``use`` is the certificate with the nodes and ports that use it. ``problem`` is a severity and the end of the title,
+    such as "expires in 3 days". If every affected node has a renewed certificate in its file already, the remedy is
+    only a restart.
     """
     severity, state = problem
     certificate = use.certificate
@@ -131,19 +136,24 @@ def _expiry_finding(
             EvidenceEntry(node, entry.where, expected, f"{PORT_NAMES[entry.port]} port: {state}")
             for node, entry in use.places
         ),
+        # if the files of an affected node were not read, the remedy is to read them, instead of the repair
         remedies=read_first(cluster, Kind.NATS_CONFIG, "whether it was renewed already", nodes) or repair,
         severity=severity,
     )
 
 
 def _expired_issuers(cluster: Cluster, certificates: _Certificates, soon_days: int) -> Iterator[Finding]:
-    """Report intermediate certificates that expire before the nodes' own, and expired CAs that the doctor trusts."""
+    """Report intermediate certificates that expire before the nodes' own, and expired CAs that the doctor trusts.
+
+    ``soon_days`` is how long before its end an intermediate certificate is reported.
+    """
     # RT007 reports the CA certificates of the routes
     route_authorities: set[Signer] = set()
     for node in cluster.nodes:
         if isinstance(node.nats_config, Seen) and node.nats_config.value.route_trust:
             route_authorities.update(node.nats_config.value.route_trust.accepted)
     for (signer, is_trusted_ca), places in _short_lived_issuers(certificates, cluster.observed_at).items():
+        # only the end date is judged. The result is None, or a severity and a text such as "expires in 3 days"
         problem = validity(None, signer.not_after, cluster.observed_at, soon_days)
         if problem is None or signer in route_authorities:
             continue
@@ -155,9 +165,11 @@ def _expired_issuers(cluster: Cluster, certificates: _Certificates, soon_days: i
 
 
 def _short_lived_issuers(certificates: _Certificates, now: float) -> dict[tuple[Signer, bool], dict[str, str]]:
-    """Return the issuers that expire before a certificate which depends on them, with its place on each node.
+    """Return the issuers that end before a certificate which depends on them, with its place by node name.
 
-    The flag beside an issuer is true for a CA that the doctor trusts, and false for an intermediate certificate.
+    The key is ``(issuer, is_trusted_ca)``. An intermediate certificate (false) counts if it ends before the node's
+    certificate, unless it is trusted itself. A CA that the doctor trusts (true) counts only if it has expired already
+    while the node's certificate is valid.
     """
     places_by_issuer: dict[tuple[Signer, bool], dict[str, str]] = {}
     for node, seen in sorted(certificates.items()):
@@ -167,6 +179,7 @@ def _short_lived_issuers(certificates: _Certificates, now: float) -> dict[tuple[
                 continue
             issuer = certificate.chain.signers[0]
             trusted_ca = certificate.chain.trusted
+            # ``is_root`` is None if it is unknown
             is_needed_intermediate = issuer.is_root is False and not (trusted_ca and trusted_ca.matches(issuer))
             if is_needed_intermediate and (issuer.not_after or 0.0) < certificate.not_after:
                 places_by_issuer.setdefault((issuer, False), {})[node] = entry.where
@@ -245,9 +258,11 @@ def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
     certificates = yield from require(cluster, lambda node: node.certificates)
     for name, seen in sorted(certificates.items()):
         yield from gaps_in(name, *(entry.certificate for entry in seen.value if entry.port is not Port.ROUTE))
+    # one finding for each missing issuer. RT007 reports the chains of routes
     for chains in by_issuer(chain for chain in incomplete_chains(cluster) if not chain.on_routes):
         affected_ports = {chain.entry.port for chain in chains}
         ports = [PORT_NAMES[port] for port in Port if port in affected_ports]
+        # a live entry was presented by a port, and not only read from a file
         is_loaded = any(chain.entry.live for chain in chains)
         when = "" if is_loaded else " after the next start"
         consequence = f"Clients may refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."

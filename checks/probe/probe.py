@@ -139,10 +139,13 @@ def probe_messages(cluster: Cluster) -> Iterator[Finding | Gap]:
     results = cluster.probe.get()
     clients_by_name = {client.name: client for client in results.clients if client.login.is_passed}
     clients = list(clients_by_name.values())
+    # an exchange is one message from a client to a partner, and its step is the result of sending it
     exchanges: list[_Exchange] = []
     for client in clients:
         exchanges += [_Exchange(client, clients_by_name[name], step) for name, step in client.messages]
+    # a message that could not be tried proves nothing, so it is a gap
     yield from _gaps_of_steps(results, [_ClientStep(exchange.client, exchange.step) for exchange in exchanges])
+    # the probe cannot test the pairs with a node that it has not found
     if _may_lack_nodes(cluster):
         yield Gap(None, _NO_PAIRS)
 
@@ -176,9 +179,10 @@ def _client_with_most_failures(clients: list[ProbeClient], failures: list[_Excha
 def _lost_messages_finding(
     results: ProbeResults, clients: list[ProbeClient], culprit: ProbeClient, failures: list[_Exchange]
 ) -> Finding:
-    """Return the finding that one client cannot exchange messages with its partners in some ``failures``.
+    """Return the finding that the client ``culprit`` cannot exchange messages with the other ends of its ``failures``.
 
-    Public addresses are named as partners only if no node is one.
+    Each client of the probe is connected to one node, or to a public address. The title names the partners at public
+    addresses only if no partner is a node.
     """
     partners = []
     for client in clients:
@@ -187,7 +191,8 @@ def _lost_messages_finding(
             partners.append(client)
     named_partners = [partner for partner in partners if not partner.is_public] or partners
     partner_names = listing(partner.name for partner in named_partners) if named_partners else "each other"
-    # a public address can lead to a node that the probe could not log in to
+    # Further nodes that the finding concerns. For a node, these are its partners. A public address can instead lead to
+    # a node that the probe could not log in to
     other_suspects = _nodes_refusing_login(results) if culprit.is_public else named_partners
     return node_finding(
         title=f"Clients of {culprit.name} cannot exchange messages with {partner_names}",
@@ -238,6 +243,7 @@ def probe_bucket(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=_DIAGNOSE,
         )
         return
+    # the creation was not tried, or its failure is not the cluster's fault, such as a limit of the account
     if not bucket.create.is_passed:
         why_not_tried = Missing.of(Reason.INTERRUPTED) if clients else _NO_CLIENT
         yield Gap(None, bucket.create.failure or why_not_tried)

@@ -74,22 +74,27 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the log shows no 'Authorization Violation', and ROUTEZ of the node lists all others.
     """
     configs = yield from require(cluster, lambda node: node.configured("cluster.authorization", "cluster.routes"))
+    # secrets are known only as fingerprints. Those that cannot be compared between nodes become gaps
     settings = yield from comparable_secrets(
         {name: tuple(filter(_is_route_setting, seen.value.settings)) for name, seen in configs.items()},
         {name: seen.value.fingerprints for name, seen in configs.items()},
     )
+    # what each node demands in cluster.authorization, and what it sends in the URLs of cluster.routes
     required = {name: Seen(_required_credentials(settings[name]), configs[name].where) for name in settings}
     presented = {name: Seen(_presented_credentials(settings[name]), configs[name].where) for name in settings}
     difference = _first_difference(required, presented)
     if difference is None:
         has_unread_nodes = len(settings) < len(cluster.nodes)
+        # the files that were read agree, but an unread one may differ, which only the logs can show
         if has_unread_nodes:
             yield from _findings_from_logs(cluster)
         return
     is_login_required = any(credentials.value for credentials in required.values())
+    # a difference is harmless if no node demands a login, or if the differing nodes are connected
     if not is_login_required or _are_connected_anyway(cluster, difference.groups):
         return
     refusals = _logged_refusals(cluster)
+    # the fault is proven by a logged refusal, or if a node sends one password to peers that demand different ones
     if refusals or _cannot_satisfy_peers(cluster, required, presented):
         yield _difference_finding(cluster, difference, settings, refusals)
     else:
@@ -115,6 +120,7 @@ def _difference_finding(
 
     ``refusals`` are the log lines of refused logins. Without any, the finding predicts them.
     """
+    # the node to copy from: one of the largest group, or None in a tie
     model = model_of(difference.groups)
     nodes = differing(difference.groups)
     expected = f"{difference.place} as on {model}" if model else f"the same {difference.place} on all nodes"
@@ -130,6 +136,7 @@ def _difference_finding(
         subject=Subject("cluster", "cluster.authorization"),
         nodes=nodes,
         evidence=(*evidence, *refusals),
+        # if unread nodes could show that these nodes are right, the remedy is to read them first
         remedies=if_outvoted(cluster, Kind.NATS_CONFIG, nodes, _share_credentials(nodes, model)),
     )
 
@@ -141,6 +148,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
     """
     refusals = [complaint for complaint in complaints_of_missing_routes(cluster) if is_refused_login(complaint.event)]
     logging_nodes = sorted({refusal.node for refusal in refusals})
+    # both ends of each configured route from these nodes that is not open
     disconnected = nodes_apart(cluster, logging_nodes)
     if not disconnected:
         return
@@ -151,7 +159,8 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
     if unread_nodes := unread(cluster, Kind.NATS_CONFIG):
         remedy = find_out(cluster, unread_nodes, "which node must change")
     else:
-        remedy = _share_credentials(nodes, None)
+        # the logs do not show a node with the right credentials that could serve as the model
+        remedy = _share_credentials(nodes, model=None)
     yield node_finding(
         title=f"The user or password for the routes of {listing(nodes)} is refused",
         detail=f"The log of {listing(logging_nodes)} reports failed logins.",

@@ -95,7 +95,8 @@ def cluster_name_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _cluster_name_finding(cluster: Cluster, names: dict[str, Seen[str]], nameless_nodes: list[Node]) -> Finding:
     """Return the finding for the nodes that have a wrong cluster name, or none.
 
-    The right name is the one in the files of all nodes, else the one that most nodes use. In a tie, all nodes differ.
+    ``names`` has the cluster name in use, by node. The right name is the one in the files of all nodes, else the one
+    that most nodes use. In a tie there is no right name, so all nodes count as misnamed.
     """
     name_in_files = _name_in_all_files(cluster)
     right_name = name_in_files or _most_common(seen.value for seen in names.values())
@@ -121,7 +122,8 @@ def _cluster_name_finding(cluster: Cluster, names: dict[str, Seen[str]], nameles
                 for node in nameless_nodes
             ),
         ),
-        # a node that runs alone loses its own streams when it joins
+        # A node that runs alone loses its own streams when it joins. So if the store of a nameless node was not read,
+        # the remedy is to read it, instead of the repair
         remedies=read_first(cluster, Kind.STORE, "which data it has", nameless) or repair,
     )
 
@@ -183,10 +185,12 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     routes_by_node, gaps = known(cluster, lambda node: node.configured_routes)
     yield from gaps
+    # if all nodes list only one and the same address, a single finding replaces those for each pair
     balancer_address = _only_shared_address(routes_by_node)
     if balancer_address is not None:
         yield _through_balancer(cluster, balancer_address, routes_by_node)
         return
+    # the sets of nodes that chains of configured routes join; they are unknown unless the routes of all nodes are known
     groups = _configured_groups(cluster) if not gaps else []
     for node in cluster.nodes:
         if node.name not in routes_by_node:
@@ -234,6 +238,7 @@ def _consequence(
         if isinstance(node.routes, Seen) or isinstance(other.routes, Seen):
             return "The configured routes do not connect all nodes, so the cluster is split.", Severity.ERROR
         return "The configured routes do not connect all nodes, so the cluster cannot form from them.", Severity.ERROR
+    # the nodes know each other through a third one, but have failed to connect
     if _never_met(cluster, node, other.name):
         return (
             "The two nodes are not connected, and neither lists the other. A third node sends them only IP addresses, "
@@ -247,9 +252,13 @@ def _consequence(
 
 
 def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> Finding:
-    """Report nodes whose only route is one address that is not the address of a single node."""
+    """Return the finding for nodes whose only configured route is one shared ``address``, such as a load balancer.
+
+    It is an error if connections between the nodes are missing already.
+    """
     reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
     is_split = not all(are_connected(first, second) for first, second in combinations(reporting, 2))
+    # a route is a pool of several connections, and can lack some of them
     is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
     consequence = "Connections are missing now." if is_split else "The cluster can split at any restart."
     return node_finding(
@@ -265,6 +274,7 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
             "nats.config", routes, f"replace {address} in cluster.routes with the address of each other node"
         ),
         severity=Severity.ERROR if is_split else None,
+        # earlier releases reported each pair of nodes, and mutes of those findings still apply
         former_subjects=tuple(Subject("route", f"{first} -> {second}") for first, second in permutations(routes, 2)),
     )
 
@@ -334,6 +344,7 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nc -vz HOST PORT` from each other node, and `symphony-doctor run`.
     """
     routes_by_node = yield from require(cluster, lambda node: node.configured_routes)
+    # a node that listens only on loopback gets one finding, instead of one for each route to it
     loopback_nodes = set()
     for node in cluster.nodes:
         if finding := _listens_locally(cluster, node):
@@ -342,14 +353,16 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
     failing_by_address: dict[str, list[_FailingRoute]] = {}
     for node in cluster.nodes:
         for route in items_of(node.configured_routes):
+            # the probe is the doctor's own connection to the address of the route
             probe = route.probe
             if isinstance(probe, Seen) or _has_other_finding(cluster, node, route, loopback_nodes):
-                continue
+                continue  # it responds, or is reported as loopback above or as a former address by RT005
             if probe.state is State.NOT_ASKED:
                 yield Gap(node.name, probe)
             elif not _is_needed_and_broken(cluster, node, route):
-                continue
+                continue  # the servers are connected, so only the doctor cannot reach the address
             elif probe.state in _INCONCLUSIVE_STATES or _is_overloaded(cluster, route, probe):
+                # an interrupted probe, or a server that is too slow for any request, does not show a broken route
                 yield Gap(node.name, probe)
             else:
                 failing_by_address.setdefault(route.address, []).append(_FailingRoute(node.name, route, probe))
@@ -382,9 +395,12 @@ def _unreachable_finding(cluster: Cluster, failing_routes: list[_FailingRoute], 
     """Return the finding for the routes to one unreachable address. It is a warning if all of them are still open.
 
     The finding is about the target if that is down or several nodes fail to reach it, else about the dialling node.
+
+    With ``has_unread_nodes``, it is about both in the second case.
     """
     first = failing_routes[0]
     address = first.route.address
+    # the nodes that may be at this address
     targets = first.route.targets
     dialling_nodes = tuple(failing.node for failing in failing_routes)
     is_target_down = bool(targets) and all(node_of(cluster, target).is_down for target in targets)
@@ -402,6 +418,7 @@ def _unreachable_finding(cluster: Cluster, failing_routes: list[_FailingRoute], 
         nodes = (*dialling_nodes, *targets)
     else:
         nodes = dialling_nodes
+    # a route that the servers opened earlier can still work, although its address is unreachable
     are_all_open = all(is_open(cluster, failing.node, failing.route) for failing in failing_routes)
     return node_finding(
         title=title,
@@ -441,9 +458,11 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
 
 
 def _possible_loopback_listener(node: Node) -> _RouteListener | None:
-    """Return where a node listens for routes if that is a loopback address, or a name that can stand for one.
+    """Return where a node listens for routes if that is, or may be, a loopback address; else ``None``.
 
-    Debian gives a machine's own name the address 127.0.1.1. The report of a running server counts before nats.config.
+    A host name may be one, because Debian gives a machine's own name the address 127.0.1.1. The address comes from the
+    running server, else from nats.config; a name counts only if the server reports it. If both sources exist, they must
+    agree.
     """
     cluster_block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
     configured = cluster_block.listen if cluster_block is not None else None

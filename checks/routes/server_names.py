@@ -87,7 +87,11 @@ def _is_id(node: Node, name: str) -> bool:
 def _shared_name_findings(
     cluster: Cluster, name: str, nodes: tuple[str, ...], server_names: dict[str, Seen[str]]
 ) -> Iterator[Finding]:
-    """Yield one finding, or one for each renamed node if there are several and each has a former name of its own."""
+    """Yield the findings for ``nodes`` that all use the server name ``name``.
+
+    Usually that is one finding. With three or more nodes, the evidence can show that all but one, the owner of the
+    name, had different names before. Each of those then gets its own finding, whose remedy restores its former name.
+    """
     renamed = renamed_nodes(cluster, name, nodes)
     former_names = {former_name(cluster, node) for node in renamed}
     has_each_its_former_name = len(former_names) == len(renamed) == len(nodes) - 1
@@ -115,17 +119,19 @@ def _shared_name_finding(
 
 
 def _resolve_shared_name(cluster: Cluster, name: str, nodes: tuple[str, ...]) -> Remedy:
-    """Return the remedy for nodes with the same server name: rename the one that had another name, else an empty one.
+    """Return the remedy for ``nodes`` that all use the server name ``name``.
 
-    A wrongly renamed node deletes its streams. So if the evidence does not decide, the remedy renames none.
+    A wrongly renamed node deletes its streams, so the choices are, in this order: rename the only node that had another
+    name before; read the unread stores for evidence; rename a node without streams, if none had another name; let the
+    operator decide.
     """
-    renamed = renamed_nodes(cluster, name, nodes)
-    if len(renamed) == 1:
-        return name_server(cluster, renamed[0])
+    with_former_name = renamed_nodes(cluster, name, nodes)
+    if len(with_former_name) == 1:
+        return name_server(cluster, with_former_name[0])
     if read_stores := read_first(cluster, Kind.STORE, f"which node had the name {name} first"):
         return read_stores[0]
     empty_nodes = [node for node in nodes if _has_no_streams(node_of(cluster, node))]
-    if empty_nodes and not renamed:
+    if empty_nodes and not with_former_name:
         return name_server(cluster, empty_nodes[-1])
     return _let_operator_decide(cluster, name, nodes)
 

@@ -35,10 +35,12 @@ from ..common.causes import DIVIDED, anywhere
 from ..common.wording import listing
 from ..load_balancer.common import SOURCE, forwardings, pools_of
 
-_NO_NAME = Missing.of(
+_NO_SINGLE_HOST_NAME = Missing.of(
     Reason.LACKS, name="the JWT of the Symphony account", detail="single claim that is recognizably a host name"
 )
-_NOTHING = Missing.of(Reason.NOT_GIVEN, detail="certificate or server name to compare the external host name with")
+_NOTHING_TO_COMPARE = Missing.of(
+    Reason.NOT_GIVEN, detail="certificate or server name to compare the external host name with"
+)
 _FIXED = "Every API token contains this name, and only a new setup changes it."
 
 
@@ -74,17 +76,20 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     host_names: dict[str, Located[str]] = {}
     for config in configs.values():
         host_names |= {candidate.value: candidate for candidate in config.value.host_names}
+    # the name is known only if exactly one claim looks like a host name. Without any config, the gaps exist already
     if len(host_names) != 1:
         if configs:
-            yield Gap(None, _NO_NAME)
+            yield Gap(None, _NO_SINGLE_HOST_NAME)
         return
     (name,) = host_names.values()
 
     yield from gaps_of(cluster, Kind.CERTIFICATES)
+    # for each node with a known client certificate: whether extensions accept it, and its evidence
     certificates = list(filter(None, (_judge_certificate(node, name.value) for node in cluster.nodes)))
     if refused_certificates := [entry for is_valid, entry in certificates if not is_valid]:
         yield _not_in_certificate(name, refused_certificates)
 
+    # these sources are optional, so they are a gap only if they were requested and failed
     for optional_source in (cluster.load_balancers, cluster.client_paths):
         if isinstance(optional_source, Missing) and optional_source.state is not State.NOT_ASKED:
             yield Gap(None, optional_source)
@@ -94,11 +99,12 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
         for path in items_of(cluster.client_paths)
         if path.is_public and path.protocol is Protocol.HTTP and _is_domain(path.host)
     ]
+    # the names that the proxy serves instead; empty if it may serve this name too
     if sites := _other_sites(name.value, listeners, public_paths):
         yield _not_in_proxy(name, sites)
     has_public_certificate = any(isinstance(path.certificate, Seen) for path in public_paths)
     if not (certificates or listeners or has_public_certificate):
-        yield Gap(None, _NOTHING)
+        yield Gap(None, _NOTHING_TO_COMPARE)
 
 
 def _ui_listeners(cluster: Cluster) -> list[ProxyListener]:
@@ -122,10 +128,12 @@ def _other_sites(name: str, listeners: list[ProxyListener], paths: list[ClientPa
     if is_configured or is_public_address:
         return {}
     certificates = {path.url: path.certificate.value for path in paths if isinstance(path.certificate, Seen)}
+    # a proxy with a default site, or whose file is unknown, serves the name if its certificate has it
     may_take_any_name = not listeners or any(listener.takes_other_names for listener in listeners)
     if may_take_any_name and any(certificate.is_valid_for(name) for certificate in certificates.values()):
         return {}
-    # a site without a domain name, such as nginx's _ or localhost, is meant for every name
+    # The file shows the served names only if every listener has a domain name. A site without one, such as nginx's _ or
+    # localhost, is meant for every name, so then only the certificates show them
     if listeners and all(any(map(_is_domain, listener.names)) for listener in listeners):
         return {listener.where: listener.names for listener in listeners}
     return {url: certificate.names for url, certificate in certificates.items() if certificate.names}
@@ -162,7 +170,10 @@ def _origin(name: Located[str]) -> EvidenceEntry:
 
 
 def _not_in_certificate(name: Located[str], entries: list[EvidenceEntry]) -> Finding:
-    """Return the finding for client ports whose certificates, one in each entry, lack the external host name."""
+    """Return the finding for client ports whose certificates lack the external host name.
+
+    ``entries`` has the evidence for each such node. ``name`` is the host name, with the place that sets it.
+    """
     nodes = tuple(entry.source for entry in entries)
     return node_finding(
         title=f"The NATS certificate of {listing(nodes)} is not valid for the external host name {name.value}",

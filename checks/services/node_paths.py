@@ -65,10 +65,12 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: reload the user interface; the network tab of the browser shows status 101 for the WebSocket.
     """
     paths = {path.node: path for path in cluster.client_paths.get() if path.source is PathSource.NODE}
+    # the 403 must come from the NATS server itself, not from a proxy
     refusing_origin = {name: path for name, path in paths.items() if path.status == _FORBIDDEN and path.is_from_server}
     demanding_certificate = {name: path for name, path in paths.items() if path.wants_certificate}
     public_paths = _public_websockets(cluster)
     does_public_address_work = any(path.failure is None for path in public_paths)
+    # if the public address works, its load balancer presents the certificate
     if demanding_certificate and not does_public_address_work:
         yield _demands_certificate(list(demanding_certificate.values()), public_paths)
     for node in cluster.nodes:
@@ -119,6 +121,9 @@ def _demands_certificate(paths: list[ClientPath], public_paths: list[ClientPath]
     """Return the finding for WebSocket ports that demand a client certificate.
 
     A load balancer may present one. So it is an error only if a public address was reached and fails too.
+
+    ``paths`` are the connections to these ports. ``public_paths`` are those to the public WebSockets, all of which have
+    failed.
     """
     nodes = tuple(path.node for path in paths)
     is_certain = any(not path.is_unreachable for path in public_paths)
@@ -170,6 +175,7 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats --server ADDRESS server check connection` returns OK for each address in connect_urls.
     """
+    # each path is the result of a connection to one advertised address
     paths = [path for path in cluster.client_paths.get() if path.source is PathSource.ADVERTISED]
     reached_servers = {
         path.greeting.server_name for path in paths if path.greeting is not None and path.failure is None
@@ -180,17 +186,21 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
             advertised_urls.update(node.greeting.value.connect_urls)
     for node in cluster.nodes:
         path = next((path for path in paths if path.node == node.name), None)
+        # no address is attributed to this node. That is a gap, unless some address has reached its server anyway
         if path is None:
             if advertised_urls and node.peer_name not in reached_servers:
                 yield _port_gap(f"no advertised address leads to {node.name} from this machine")
+        # the symptom is empty if the address works, or if it may work from the network of the clients
         elif symptom := _symptom(cluster, node, path):
             yield _advertised_address_finding(node.name, path, symptom)
         elif path.failure is not None:
             yield _port_gap(path.failure.why)
+    # a running server that no advertised address reaches may be behind NAT
     are_all_up = all(node.is_up for node in cluster.nodes)
     is_any_unreached = any(node.peer_name not in reached_servers for node in cluster.nodes)
     if advertised_urls and are_all_up and is_any_unreached:
         yield from _behind_nat(cluster, sorted(advertised_urls))
+    # a separate note: a public WebSocket with TLS hands browsers the addresses of ports without TLS
     yield from _bypassed_load_balancer(cluster)
 
 
@@ -207,7 +217,12 @@ def _advertised_address_finding(node: str, path: ClientPath, symptom: str) -> Fi
 
 
 def _behind_nat(cluster: Cluster, urls: list[str]) -> Iterator[Finding]:
-    """Report servers that advertise all their interfaces, of which none is an address that their peers see."""
+    """Report servers behind NAT: they advertise the addresses of their own interfaces, but peers see other addresses.
+
+    ``urls`` are the addresses that the servers advertise to clients. A node's outer hosts are the remote addresses of
+    its peers' routes to it. A node is behind NAT if it listens on all interfaces, and none of its outer hosts is
+    advertised.
+    """
     outer_hosts_by_node = {}
     for node in cluster.nodes:
         routes_to_node = chain.from_iterable(routes_between(peer, node) for peer in cluster.nodes)
@@ -216,7 +231,8 @@ def _behind_nat(cluster: Cluster, urls: list[str]) -> Iterator[Finding]:
         listens_everywhere = isinstance(node.server, Seen) and node.server.value.client_host in ALL_INTERFACES
         if listens_everywhere and outer_hosts and outer_hosts.isdisjoint(map(host_of, urls)):
             outer_hosts_by_node[node.name] = listing(sorted(outer_hosts))
-    if len(set(outer_hosts_by_node.values())) > 1:  # a single address can be a proxy for routes
+    # if all nodes have the same outer address, that can be a proxy for the routes instead of NAT
+    if len(set(outer_hosts_by_node.values())) > 1:
         change = "set client_advertise to the name and published port of that node's host"
         yield node_finding(
             title=f"{listing(outer_hosts_by_node)} advertise only internal addresses; clients get {listing(urls, 3)}",
@@ -235,12 +251,14 @@ def _bypassed_load_balancer(cluster: Cluster) -> Iterator[Finding]:
     A browser that has connected with wss:// cannot use these addresses.
     """
     node_paths = [path for path in cluster.client_paths.get() if path.source is PathSource.NODE]
+    # the advertised addresses are useless only if no node's own WebSocket port has TLS
     if not node_paths or any(path.url.startswith("wss:") for path in node_paths):
         return
     node_ports = {_port_in(path.url) for path in node_paths}
     for path in _public_websockets(cluster):
         if path.greeting is None or path.is_foreign or not path.url.startswith("wss:"):
             continue  # no node has greeted a browser with TLS here
+        # the advertised addresses with the port of a node, other than the public address itself
         direct_urls = [
             url for url in path.greeting.connect_urls if _port_in(url) in node_ports and f"//{url}" not in path.url
         ]
@@ -256,7 +274,7 @@ def _bypassed_load_balancer(cluster: Cluster) -> Iterator[Finding]:
                 severity=Severity.INFO,
                 is_independent=True,
             )
-            return
+            return  # one note covers the whole cluster
 
 
 def _port_in(url: str) -> str:
@@ -269,15 +287,17 @@ def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
     Return an empty text if nothing is wrong, or if the address may work from another network than the doctor's.
     """
     has_client_advertise = setting_of(node, "client_advertise") is not None
+    # without client_advertise, the server advertises an address on which it listens
     if isinstance(node.nats_config, Seen) and not has_client_advertise:
-        return ""  # the server listens there, so only the network of the doctor can be in the way
+        return ""  # only the network of the doctor can be in the way
     advertises_loopback = has_client_advertise and path.host in LOOPBACK_HOSTS
     is_outside_container = isinstance(node.pod, Missing)
     if advertises_loopback and is_outside_container and _spans_several_hosts(cluster):
         return "is the client's own machine"
     if path.is_foreign:
         return "is a server of another cluster"
-    # with an IP address, clients check the name that they were given
+    # an advertised name must be in the certificate. For an advertised IP address, clients check the name with which
+    # they first connected
     if isinstance(path.certificate, Seen) and not is_address(path.host):
         return "" if path.certificate.value.is_valid_for(path.host) else "is not in its certificate"
     reason = path.failure.reason if path.failure is not None else None

@@ -92,8 +92,10 @@ def _store_change_remedy(cluster: Cluster, changes: Mapping[str, tuple[str, str]
     names = sorted(changes)
     if len(names) == 1:
         used_store, _ = changes[names[0]]
+        # the store_dir of the other nodes, if this node's looks like a misspelling of it; else empty
         intended = intended_store_dir(cluster, node_of(cluster, names[0]))
         if intended and _is_store_of(intended, used_store):
+            # the data is under the right spelling, so only the file is corrected. A running node is also restarted
             if node_of(cluster, names[0]).is_up:
                 return keep_used_store(names[0], intended)
             return set_key(names, "jetstream.store_dir", intended)
@@ -131,12 +133,13 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     prediction = Prediction(cluster)
+    # by node, a directory that its server does not use, with streams that the cluster lacks in whole or in part
     former_stores = {}
     for name, (store, streams) in prediction.unused.items():
-        # DL004 reports a change that is still pending
+        # if the store changes only at the node's next start, DL004 reports that
         if name not in prediction.store_changes:
             former_stores[name] = FormerStore(store.path, streams)
-    # only nats.config or the server shows which store is in use
+    # only nats.config or the server shows which store is in use, so a node without both is a gap
     with_unknown_store = set(unread(cluster, Kind.NATS_CONFIG)) & set(unread(cluster, Kind.JETSTREAM))
     for name in sorted(with_unknown_store & former_stores.keys()):
         yield from gaps_in(name, node_of(cluster, name).nats_config)
@@ -144,6 +147,7 @@ def store_not_used(cluster: Cluster) -> Iterator[Finding | Gap]:
     if former_stores:
         yield _unused_store_finding(cluster, former_stores)
         return
+    # no data is stranded, but one node's store_dir can still be a misspelling of that of the others
     for node in cluster.nodes:
         finding = _misspelt_store_finding(cluster, node)
         if finding is not None:
@@ -190,6 +194,7 @@ def _misspelt_store_finding(cluster: Cluster, node: Node) -> Finding | None:
 
     The node must still have an unused store under the right spelling, which is the store_dir of the other nodes.
     """
+    # the store_dir of the other nodes, if this node's lacks one of its characters; else empty
     intended = intended_store_dir(cluster, node)
     if not intended or not node.is_up:
         return None

@@ -97,8 +97,10 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
     """
     servers = yield from require(cluster, lambda node: node.jetstream)
     if not servers:
+        # without JSZ, refused requests to list streams are the only sign of a missing leader
         yield from _leaderless_by_stream_listings(cluster)
 
+    # the leader is empty for a server that sees none
     leader_by_node = {node: seen.value.meta.leader for node, seen in servers.items() if seen.value.meta is not None}
     if not leader_by_node:
         return  # no server reports on the meta group
@@ -113,9 +115,11 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
         if all(leader_by_node.values()):
             return  # all servers follow the same leader
 
+    # there are several leaders, or some servers do not see the only one
     if leaders:
         yield _disagreement_finding(cluster, leader_by_node)
         return
+    # no server sees a leader. If one has just started, an election may still be under way
     election_gaps = tuple(electing(cluster, settling_seconds))
     if election_gaps:
         yield from election_gaps
@@ -170,11 +174,13 @@ def _no_leader_finding(cluster: Cluster, leader_by_node: dict[str, str], *, have
     if not has_gateways(cluster):
         quorum = quorum_of(cluster)
         expects_extra_peers = quorum.size > cluster.size
+        # a cluster without any stream is new
         if expects_extra_peers and has_no_stream(cluster, cluster.nodes):
             return _never_formed_finding(cluster, evidence)
         # a majority that is up needs no forced quorum, whatever else keeps it from an election
         running_peers = len(leader_by_node)
         if have_all_reported and running_peers < quorum.needed:
+            # force a smaller quorum: the majority of the running peers
             remedies += rescue(cluster, running_peers // 2 + 1)
     return node_finding(
         title=_NO_LEADER_TITLE,
@@ -221,6 +227,7 @@ def _packet_loss_remedies(cluster: Cluster, name: str) -> Iterator[Remedy]:
     host = host_of(address_of(cluster, peers[0].name) or "")
     if not host or is_loopback(host):
         return  # there is no known network path to test
+    # "-M do" forbids fragmentation, so a packet above the path's MTU is lost
     pings = tuple(
         Inspect(("ping", "-M", "do", "-c", "3", "-s", str(size), host), is_inside=True, node=name)
         for size in _PING_BYTES
@@ -288,6 +295,7 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     servers = yield from require(cluster, lambda node: node.jetstream)
     names_by_node, name_gaps = known(cluster, lambda node: node.server_name)
     yield from name_gaps
+    # the list of peers: from the meta leader, or from a disk if no server has answered JSZ
     report = _report_of_meta_leader(servers, names_by_node) if servers else _report_from_disk(cluster)
     # with gateways, an unknown peer can belong to another cluster
     if report is None or has_gateways(cluster):
@@ -295,11 +303,13 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     peer_ids = {_peer_id_of(peer) for peer in report.meta.replicas}
     nodes_without_name = [gap.node for gap in name_gaps if gap.node is not None]
+    # A peer ID is the hash of a server name. If a node's server name is unknown, try the name of the node. If that
+    # matches no peer, any peer that seems stale could be this node
     if any(peer_id(node) not in peer_ids for node in nodes_without_name):
-        return  # a peer that seems stale may be the node whose server name is unknown
+        return
 
     server_names = [seen.value for seen in names_by_node.values()]
-    # a node whose server name is unknown may be called by the name of its peer
+    # the names of the nodes count too, for those whose server name is unknown
     ids_of_nodes = {peer_id(name) for name in server_names} | {peer_id(node.name) for node in cluster.nodes}
     stale_peers = [
         peer for peer in report.meta.replicas if _peer_id_of(peer) not in ids_of_nodes and _is_unreachable(peer)
@@ -311,14 +321,21 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _stale_peer_findings(
     cluster: Cluster, report: _MetaReport, stale_peers: list[Replica], server_names: list[str], *, is_from_disk: bool
 ) -> Iterator[Finding]:
-    """Yield a finding for each stale peer of the meta group, with the remedy that removes it where that is safe."""
+    """Yield a finding for each stale peer of the meta group, with the remedy that removes it where that is safe.
+
+    A stale peer belongs to no node any more. With ``is_from_disk``, the peers were read from a store and not reported
+    by a server. The removal is not offered while a nats.config is unread in that case, or while two servers share a
+    name.
+    """
     read_routes: tuple[Remedy, ...] = ()
     if is_from_disk:
         # the routes of one node can lack a peer by mistake, so all of them must be read before a removal
         read_routes = read_first(cluster, Kind.NATS_CONFIG, "whether their routes lead to this peer")
     has_duplicate_name = len(set(server_names)) < len(server_names)
+    # a removal can give a leaderless stream in memory a second empty replica, and these two can elect each other
     streams_at_risk = [loss.words for loss in Holdings(cluster).outvoted_streams()]
     for peer in stale_peers:
+        # a peer without a name has only an ID, the hash of its name, from which the name can often be guessed
         label = peer.label
         if not peer.has_name:
             label = name_of_peer(_peer_id_of(peer), server_names) or peer.label
@@ -330,6 +347,7 @@ def _stale_peer_findings(
         elif has_duplicate_name:
             remedies = (CHECK_SERVERS,)  # of two servers with one name, one needs this peer back
         else:
+            # replacing a lost machine with `join --replace`, if that is possible, comes before the removal
             remedies = (*replace_machines(cluster), removal)
         yield _stale_peer_finding(cluster, report, peer, label, remedies)
 
@@ -394,7 +412,7 @@ def _report_from_disk(cluster: Cluster) -> _MetaReport | None:
         Replica(f"(peerID: {peer})", current=False, offline=True, active=0, lag=0, peer=peer)
         for peer in log.value.peers
     )
-    return _MetaReport(newest_node, log.where, MetaView("", log.value.size, peers))
+    return _MetaReport(newest_node, log.where, MetaView(leader="", size=log.value.size, replicas=peers))
 
 
 def _peer_id_of(replica: Replica) -> str:

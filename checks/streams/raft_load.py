@@ -82,7 +82,7 @@ def raft_overloaded(
         logs = list(server.value.raft_logs or ())
         snapshot = meta_snapshots.get(node)
         if snapshot:
-            # the log of the meta group is what its last snapshot does not cover
+            # the log of the meta group, which belongs to no account, is what its last snapshot does not cover
             logs.append(RaftLog("", "_meta_", snapshot.pending_entries, snapshot.pending_bytes))
         large_logs = [log for log in logs if log.stored_bytes > most_log_bytes]
         if large_logs:

@@ -85,13 +85,18 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"a replica on {node.name} is behind"))
             continue
         behind_earlier = _replicas_behind(earlier, CopySamples(earlier), earlier_node)
+        # a replica has stalled if it was behind earlier too, with the very same last message
         stalled = {key: replica for key, replica in behind_now.items() if behind_earlier.get(key) == replica}
         if stalled:
             yield _finding(node, stalled)
 
 
 def _replicas_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict[tuple[str, str], Copy]:
-    """Return the idle replicas of a running node that lack messages which a majority has, by account and stream."""
+    """Return the idle replicas of a running node that lack messages which a majority has, by account and stream.
+
+    A replica is idle if its last message is older than 10 s, after which a leader no longer counts a peer
+    (``LOST_QUORUM``). Of a replica, ``last`` is the sequence and ``last_at`` the time of that message.
+    """
     now = read_at(cluster, node.stream_directories)
     if not node.is_up or now - last_start(node) < _START_SECONDS:
         return {}  # it has had no time to catch up
@@ -103,9 +108,10 @@ def _replicas_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict
     for key, replicas in samples.stored.items():
         stream = cluster.stream(*key)
         replica = replicas.get(node.name)
+        # interest streams and work queues remove acknowledged messages, so their last message proves nothing
         if replica is None or stream is None or retention.removes_acknowledged(stream.config):
             continue
-        # a surplus directory is not a replica, and this may be the one
+        # with more directories than replicas, the one on this node may be a leftover that gets no messages
         has_surplus_directory = len(replicas) > stream.config.num_replicas
         has_recent_message = now - replica.last_at < timing.LOST_QUORUM
         if has_surplus_directory or has_recent_message:

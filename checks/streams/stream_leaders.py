@@ -84,12 +84,14 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     for stream in cluster.streams:
         if stream.leaders or stream.config.num_replicas <= 1:
             continue  # it has a leader, or needs no election
+        # a stream that is known only from a disk may have a leader that nobody was asked about
         was_asked = stream.state is not None or (stream.account, stream.name) in unanswered
         if was_asked and not _is_being_created(cluster, stream):
             leaderless.append(stream)
     if not leaderless:
         return
 
+    # if a server has just started, an election may still be under way
     election_gaps = tuple(electing(cluster, settling_seconds))
     if election_gaps:
         yield from election_gaps
@@ -110,6 +112,7 @@ def _leaderless_finding(cluster: Cluster, stream: Stream) -> Finding:
     """Return the finding that a stream has no leader. That writes fail is certain only if its servers report so."""
     nodes = tuple(sorted(stream.listed_by or stream.assigned))
     claims: tuple[Claim, ...] = ()
+    # these nodes report the stream in JSZ, so the finding can claim that writes fail on them
     if stream.listed_by:
         where = "JSZ"
         refuse = "refuse"
@@ -125,6 +128,7 @@ def _leaderless_finding(cluster: Cluster, stream: Stream) -> Finding:
     else:
         advice = "Find the nodes that are down and start them"
     remedies = [Remedy(advice, (REPORT_JETSTREAM, LIST_SERVERS))]
+    # a pair of replicas has no majority once either of them fails
     could_have_third_replica = stream.config.num_replicas == PAIR and cluster.size > PAIR
     if could_have_third_replica:
         detail += f" {TWO_REPLICAS}"

@@ -52,6 +52,7 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
     # DL009 continues the restore of the streams that come from a restore point
     from_restore_points = {(key.account, key.name) for key in distinct_streams(lost_streams(cluster).values())}
     for stream in cluster.streams:
+        # a stream is closed while a restore has replaced its subjects
         if (stream.account, stream.name) in from_restore_points or not _is_closed(stream):
             continue
         replica_nodes = sorted(stream.listed_by or stream.directories)
@@ -61,6 +62,7 @@ def restore_unfinished(cluster: Cluster) -> Iterator[Finding | Gap]:
             subject=subject_of(stream),
             evidence=(
                 EvidenceEntry(node, "subjects of the stream", "its own subjects", stream.config.shown["subjects.0"])
+                # one entry is enough, because the subjects belong to the whole stream
                 for node in replica_nodes[:1]
             ),
             remedies=Remedy(
