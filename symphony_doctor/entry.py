@@ -28,6 +28,7 @@ def main() -> None:
         from symphony_doctor.model.offers import launched_by  # noqa: PLC0415
 
         _handle_termination_signals()
+        # how the user has started the doctor, so that the commands which it suggests are written the same way
         launcher = find_launcher(os.environ)
         # a doctor that starts itself again through sudo hands its state over in the first argument
         is_handover = len(sys.argv) > 1 and sys.argv[1].startswith(HANDOVER_OPTION)

@@ -27,15 +27,20 @@ def foreign_answers(
 ) -> dict[str, ServerAnswers]:
     """Return the answers of the servers that belong to another cluster, by server ID.
 
-    Only a server outside the meta group that nothing else ties to this cluster can be foreign. It is if it rejects a
-    user whom other servers accept. If no server accepts a user, there must be several beside a complete meta group.
+    An outsider is a server that is not a peer of the meta group, and that nothing else ties to this cluster. An
+    outsider is foreign if it rejects a user whom other servers accept. If no server accepts a user, outsiders are
+    foreign only if there are several, and all peers of the meta group have answered. When in doubt, no server is
+    foreign.
     """
     all_answers = tuple(answers)
     all_files = tuple(files)
+    # a presumed node is known only from a route, which can lead to another cluster
     given_files = [node for node in all_files if not node.is_presumed]
+    # the size is 0 if the meta group is unknown
     group_size, peer_ids = _meta_group_peers(given_files, all_answers)
     if len(peer_ids) < group_size:
         return {}  # any server may be one of the unknown peers
+    # a server is ours if it accepts the user, is at a given address, is named in a given nats.config, or has a replica
     accepting_ids = {answered.server_id for answered in all_answers if _accepts_user(answered)}
     own_ids = accepting_ids | _ids_at_given_addresses(all_files, all_answers)
     own_names = {node.server_name for node in given_files} | _servers_with_replicas(listings)
@@ -150,7 +155,11 @@ def foreign_servers(nodes: Iterable[Node], foreign: Mapping[str, ServerAnswers])
 
 
 def without_foreign_routes(node: Node, foreign: Mapping[str, ServerAnswers]) -> Node:
-    """Remove a node's open routes to foreign servers, and mark the configured routes that lead to such servers."""
+    """Remove a node's open routes to foreign servers, and mark the configured routes that lead to such servers.
+
+    A foreign server belongs to another cluster; ``foreign`` has them by server id. The probe of a configured route is
+    the greeting that the doctor received at its address.
+    """
     if not foreign:
         return node
     if isinstance(node.configured_routes, Seen):
@@ -159,7 +168,8 @@ def without_foreign_routes(node: Node, foreign: Mapping[str, ServerAnswers]) -> 
             route for route in routes if isinstance(route.probe, Seen) and route.probe.value.server_id in foreign
         ]
         if not foreign_routes and _has_configured_foreign_route(node, foreign):
-            # no probe shows which route it is, so it is the only one that leads to no node
+            # The server reports such a route, but no greeting shows which configured one it is. If exactly one leads to
+            # no node of this cluster, it must be that one
             routes_to_no_node = [route for route in routes if not route.targets]
             foreign_routes = routes_to_no_node if len(routes_to_no_node) == 1 else []
         marked_routes = tuple(replace(route, is_foreign=True) if route in foreign_routes else route for route in routes)

@@ -66,6 +66,7 @@ def find_members(
     the routes of their peers. ``foreign`` are the IDs of servers of another cluster.
     """
     members = drafts_from_files(files, scope)
+    # first one node per directory. Each server that answered then joins the node that it matches
     configured_servers = {(member.directory, member.server_name) for member in members if member.directory is not None}
 
     def matches_its_directory(answered: ServerAnswers) -> bool:
@@ -79,13 +80,17 @@ def find_members(
             failed_attempts.append(answered)
         elif not _assign_to_known_node(members, answered, answered.server_name):
             unmatched_servers.append(_NamedAnswers(answered, answered.server_name))
+    # the directories whose own address did not answer, so that no unmatched server can be theirs
     silent_directories = frozenset(attempt.directory for attempt in failed_attempts if attempt.directory is not None)
     _assign_unmatched_servers(members, unmatched_servers, silent_directories, scope)
     for attempt in failed_attempts:
         _assign_failed_attempt(members, attempt)
+    # improve the names: a server's own name, else the host if that name is shared or missing, else that of the only
+    # peer without a node
     _name_by_servers(members)
     _name_by_hosts(members)
     _name_blank_container(members)
+    # last, add the servers that only the routes of the others show
     _add_routed_servers(members, unreachable, foreign, scope)
     return members
 
@@ -112,8 +117,10 @@ def _name_by_hosts(members: list[NodeDraft]) -> None:
     indexes_by_name = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
     groups_with_one_name = [indexes for indexes in indexes_by_name.values() if len(indexes) > 1]
     nameless_nodes = [[index] for index, member in enumerate(members) if _is_nameless(member)]
+    # each group is renamed as a whole or not at all; a nameless node is a group of its own
     for indexes in (*groups_with_one_name, *nameless_nodes):
         hosts = {index: _host_of(members[index]) for index in indexes}
+        # the host name loses its domain if the meta group has a peer with that short name
         new_names = {index: _peer_name_of_host(host, peer_ids) for index, host in hosts.items() if host}
         other_names = {member.node.name for index, member in enumerate(members) if index not in new_names}
         are_unique = len(set(new_names.values())) == len(new_names) and other_names.isdisjoint(new_names.values())
@@ -132,11 +139,14 @@ def _name_blank_container(members: list[NodeDraft]) -> None:
         return
     index = unnamed_indexes[0]
     blank = members[index]
+    # a node that has got a better name than that of its directory keeps it
     is_named_by_directory = blank.node.name == PurePath(blank.directory or "").name
     if not (is_in_container(blank.node) and is_named_by_directory and isinstance(blank.node.nats_config, Missing)):
         return
-    peer_names = _meta_peer_names(members) or _stored_peer_names(members, ())
+    # the peers as the servers report them, else as guessed from the peer IDs on a disk
+    peer_names = _meta_peer_names(members) or _stored_peer_names(members, addresses=())
     unaccounted_peers = peer_names - {member.server_name for member in members}
+    # the name must not be that of another node already
     if len(unaccounted_peers) == 1 and unaccounted_peers.isdisjoint(member.node.name for member in members):
         members[index] = replace(blank, node=replace(blank.node, name=unaccounted_peers.pop()))
 
@@ -182,21 +192,26 @@ def with_expected(
     Such nodes are down or were not examined, but they count for the size of the cluster and its quorum.
     """
     existing_names = {member.node.name for member in members}
+    # at an expected address, the name is that of the server which greeted there, or None
     answering_names = [name for _, name in routes.expected if name is not None]
+    # the others are named after unaccounted peers or after their addresses; ``known_from`` lists these sources
     silent_names, known_from = _names_at_silent_addresses(members, routes)
     all_members = list(members)
     all_members += [
-        _expected_node(name, ("routes", "nats"), scope) for name in answering_names if name not in existing_names
+        _expected_node(name, known_from=("routes", "nats"), scope=scope)
+        for name in answering_names
+        if name not in existing_names
     ]
     all_members += [_expected_node(name, known_from, scope) for name in silent_names if name not in existing_names]
+    # record which nodes have no pod, then assign the client addresses that did not respond, or add nodes for them
     return _with_silent_addresses(with_absent_pods(all_members), answers, scope)
 
 
 def _names_at_silent_addresses(members: list[NodeDraft], routes: RouteMap) -> tuple[list[str], tuple[str, ...]]:
-    """Return names for the further nodes at route addresses that gave no name, and the sources that show these nodes.
+    """Return names for the further nodes at route addresses that sent no server name, and the sources that show them.
 
-    If the meta group has as many unaccounted peers as there are such addresses, the nodes get the names of the peers.
-    Otherwise they are named after their addresses.
+    If the meta group has as many unaccounted peers as there are such nodes, they get the names of the peers, and the
+    sources are "routes" and "nats". Otherwise they are named after their addresses, and only "routes" shows them.
     """
     # a node whose own address is unknown is at one of these addresses, and may have the name of such a peer
     unplaced_members = [member for member in members if is_unplaced(member, routes)]
@@ -206,10 +221,13 @@ def _names_at_silent_addresses(members: list[NodeDraft], routes: RouteMap) -> tu
         *(member.node.name for member in unplaced_members),
         *(name for _, name in routes.expected),
     }
+    # the peers as the servers report them, else as guessed from the peer IDs on a disk
     peer_names = _meta_peer_names(members) or _stored_peer_names(members, silent_addresses)
     unaccounted_peers = sorted(peer_names - accounted_names)
+    # with every peer present, such an address is usually a former one or a load balancer, and not a node
     if not unaccounted_peers and (_do_all_peers_answer(members) or _are_all_stored_peers_present(members, routes)):
         silent_addresses = [address for address in silent_addresses if _may_be_unstarted_node(address, members, routes)]
+    # each node whose own address is unknown accounts for one of the addresses
     further_addresses = silent_addresses[len(unplaced_members) :]
     if len(unaccounted_peers) == len(further_addresses):
         # it is not known which peer is at which address
@@ -344,10 +362,11 @@ def _without_domain(address: str) -> str:
 
 
 def _with_silent_addresses(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> list[NodeDraft]:
-    """Assign the given client addresses that did not respond to the nodes that have no client address.
+    """Return the nodes, with the failures of the given client addresses that did not respond and belong to no node.
 
-    If all nodes have an address, and no credentials allow to ask the cluster for its nodes, each such address becomes
-    a further node.
+    One such address and one node without a client address are matched. With several, each node without an address gets
+    all the failures. If every node has an address, each failed one becomes a further node, but only without
+    credentials: with them, the cluster itself lists its nodes.
     """
     attempts = _unowned_silent_addresses(members, answers)
     indexes_without_address = [index for index, member in enumerate(members) if member.node.client_url is None]
@@ -420,6 +439,7 @@ def _assign_unmatched_servers(
     """
     _assign_by_settings(members, servers, silent_directories)
     remaining_servers = _assign_by_name_or_store(members, servers, silent_directories)
+    # the index of the one directory that is left for the one remaining server; None if that is ambiguous
     last_directory = _only_possible_directory(members, remaining_servers, silent_directories)
     for answered, name in remaining_servers:
         if _assign_to_known_node(members, answered, name):
@@ -428,6 +448,7 @@ def _assign_unmatched_servers(
             _assign_server(members, last_directory, answered, name)
         else:
             label = _unique_label(members, answered, name, remaining_servers)
+            # the source "nats" means that the node is known only from its server's responses
             node = _with_answers(empty_draft(label, ("nats",), scope), answered)
             members.append(NodeDraft(node, name, server_id=answered.server_id))
 
@@ -435,14 +456,17 @@ def _assign_unmatched_servers(
 def _assign_by_name_or_store(
     members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str]
 ) -> list[_NamedAnswers]:
-    """Assign each server to the directory that has its name, or whose store it uses. Return the remaining servers."""
+    """Assign each server to the directory that has its name, or whose store it uses. Return the remaining servers.
+
+    ``members`` is changed in place. ``silent_directories`` are not matched by name: their own address did not answer.
+    """
     remaining_servers = []
     for answered, name in servers:
         if _assign_to_known_node(members, answered, name):
             continue  # another address of a server that was assigned meanwhile
         for index, member in enumerate(members):
             is_named_alike = _is_unidentified_directory(member, silent_directories) and member.node.name == name
-            if is_named_alike or _is_renamed(member, answered):
+            if is_named_alike or _is_renamed(member, answered):  # a renamed server still uses the same store
                 _assign_server(members, index, answered, name)
                 break
         else:
@@ -453,18 +477,24 @@ def _assign_by_name_or_store(
 def _only_possible_directory(
     members: list[NodeDraft], servers: list[_NamedAnswers], silent_directories: frozenset[str]
 ) -> int | None:
-    """Return the position of the only directory without a server, if just one server is left too; else ``None``."""
-    indexes = [index for index, member in enumerate(members) if _is_unidentified_directory(member, silent_directories)]
+    """Return the index of the directory that must belong to the one remaining server, by elimination; else ``None``.
+
+    Exactly one unidentified directory and one server must be left. ``silent_directories`` do not count, because their
+    own address did not answer. The pair is refused if the directory is named after another peer of the meta group.
+    """
+    unidentified_indexes = [
+        index for index, member in enumerate(members) if _is_unidentified_directory(member, silent_directories)
+    ]
     server_ids = {server.answers.server_id for server in servers}
-    if len(indexes) != 1 or len(server_ids) != 1:
+    if len(unidentified_indexes) != 1 or len(server_ids) != 1:
         return None
-    index = indexes[0]
-    label, _, _ = members[index].node.name.partition(".")
-    if label == servers[0].server_name:
+    index = unidentified_indexes[0]
+    short_name, _, _domain = members[index].node.name.partition(".")
+    if short_name == servers[0].server_name:
         return index
     # a directory or a host with the name of another peer is that peer's
     _, peer_ids = stored_peers(member.node for member in members)
-    return None if peer_id(label) in peer_ids else index
+    return None if peer_id(short_name) in peer_ids else index
 
 
 def _unique_label(members: list[NodeDraft], answered: ServerAnswers, name: str, servers: list[_NamedAnswers]) -> str:
@@ -517,10 +547,10 @@ def _has_settings_of(member: NodeDraft, answered: ServerAnswers) -> bool:
 
 
 def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple[str, ...]]:
-    """Drop the directories that must belong to one of the answering servers, but could not be matched to it.
+    """Drop the directories that would count a node twice. Return the other nodes, and a message for each dropped one.
 
-    They would count a node twice. That is certain only if all peers of the meta group answer. Return the remaining
-    nodes, and a message for each dropped directory.
+    If the server_name in a nats.config cannot be resolved, its directory and its server can appear as two nodes. Such a
+    directory is certainly a duplicate only if all peers of the meta group have answered: it must belong to one of them.
     """
     duplicates = []
     for member in members:
@@ -539,8 +569,8 @@ def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple
 def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     """Tell whether the server at a directory's address is its own, although nats.config has another server name.
 
-    It is if it uses the directory's store. If the server does not report its store, the node must run, or at least have
-    a host of its own and not be known to be stopped.
+    That is the case if the server uses the directory's store. If the server does not report its store, it is enough
+    that the node's process runs, or that the node has a host of its own and is not known to be stopped.
     """
     answered_for_directory = member.directory is not None and member.directory == answered.directory
     if member.server_id is not None or not answered_for_directory:
@@ -548,7 +578,8 @@ def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     if isinstance(answered.jetstream, Missing):
         instance = member.node.instance
         is_stopped = isinstance(instance, Seen) and instance.value.is_running is False
-        # the node's own process would have ended if another server had its port; so would a second node on its host
+        # no other server can have this port: the node's process would have ended, and a host of its own has no second
+        # node
         return runs_on_its_host(member.node) or (bool(member.host) and not is_stopped)
     store = member.node.store
     return isinstance(store, Seen) and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
@@ -589,15 +620,19 @@ def _assign_failed_attempt(members: list[NodeDraft], attempt: ServerAnswers) -> 
 def _with_answers(node: Node, answered: ServerAnswers) -> Node:
     """Return a node with the answers of its server. What another address of that server has given already is kept."""
     changes = {}
+    # these fields have the same names in the answers and in the node
     for kind in ("greeting", *SYSTEM_ANSWERS, "ping"):
         answer = getattr(answered, kind)
         if answer != NOT_ASKED and not isinstance(getattr(node, kind), Seen):
             changes[kind] = answer
     lacks_reported_routes = isinstance(node.routes, Missing) or node.routes.is_inferred
     if isinstance(answered.routes, Seen) and lacks_reported_routes:
-        # responses to a ping show only that a route exists
+        # A node without reported routes takes these. With a ping, they are only inferred from its responses, which show
+        # that a route exists and no details
         changes["routes"] = replace(answered.routes, is_inferred=isinstance(answered.ping, Seen))
+    # the certificates of all addresses add up. Each has its own place, so the collection has none
     changes["certificates"] = Seen((*items_of(node.certificates), *answered.certificates), "")
+    # the sources that show that this node exists; "nats" stands for a server that has responded
     known_from = node.known_from
     if answered.server_name is not None and "nats" not in known_from:
         known_from = (*known_from, "nats")
@@ -614,6 +649,7 @@ def _add_routed_servers(
     unread directories, the ``unreachable`` servers are taken to be theirs, and are not added a second time.
     """
     accounted_names = {member.server_name for member in members}
+    # a foreign server belongs to another cluster, and is never added
     accounted_ids = {*foreign, *(member.server_id for member in members)}
     unread_members = [
         member for member in members if member.directory and not member.server_name and not member.server_id
@@ -621,12 +657,14 @@ def _add_routed_servers(
     lost_servers = unreachable - accounted_names
     if len(lost_servers) <= len(unread_members):
         accounted_names |= lost_servers
+    # one lost server and one unread directory must be a pair, so give that node the server's name
     if len(lost_servers) == len(unread_members) == 1:
         # findings about replicas name the server, and the operator can have given its directory another name
         (server_name,) = lost_servers
         (unread_member,) = unread_members
         node = replace(unread_member.node, server_name=Seen(server_name, "ROUTEZ"))
         members[members.index(unread_member)] = replace(unread_member, node=node)
+    # every other server at the end of a route is a further node
     for member in list(members):
         for route in items_of(member.node.routes):
             is_accounted_for = route.remote_name in accounted_names or route.remote_id in accounted_ids

@@ -65,10 +65,12 @@ def merge_nodes(
     server_names = {member.node.name: member.server_name for member in all_members}
     nodes_by_address = _nodes_by_address(all_members, routes)
     open_routes = chain.from_iterable(node.routes.value for node in nodes if isinstance(node.routes, Seen))
+    # the servers to which another has a route. A route to a lost host lingers, so those are not counted as working
     routed_servers = {route.remote_name for route in open_routes}
     servers_with_working_route = routed_servers.difference(unreachable, fading_servers(nodes))
     are_routes_unknown = not any(isinstance(node.routes, Seen) for node in nodes)
     does_any_server_answer = _does_any_server_answer(nodes, probes.values())
+    # the streams and accounts on all nodes, computed once
     node_data = NodeData(nodes, listings)
     merged_nodes = []
     for node in nodes:
@@ -77,6 +79,7 @@ def merge_nodes(
             address for address, names in nodes_by_address.items() if names == (node.name,) and address in probes
         ]
         route_probes = [probes[address] for address in addresses]
+        # whether the server is up. One that still loads its streams is not up yet, whatever else is known
         running = still_loading(node) or server_state_of(
             node,
             server_names[node.name],
@@ -111,7 +114,9 @@ def _nodes_by_address(members: list[NodeDraft], routes: RouteMap) -> dict[str, t
     Without one, it may be any node whose own address is unknown.
     """
     nodes_by_address: dict[str, tuple[str, ...]] = {address: (name,) for address, name in routes.targets.items()}
+    # ``targets`` had the addresses with one certain node, and ``shared`` has the ambiguous ones
     nodes_by_address |= routes.shared
+    # ``expected`` has the addresses of further nodes, each with the server name that answered there, or None
     answering_names = {name for _, name in routes.expected if name is not None}
     unplaced_names = tuple(
         member.node.name
@@ -237,6 +242,7 @@ def _system_account(node: Node) -> Evidence[str]:
         config = node.nats_config.value
         if config.system_account:
             return Seen(config.system_account.value, config.system_account.where)
+        # an unresolved variable or an unread include could set it, and would override the operator's JWT
         is_certainly_unset = config.lacking("system_account") is None
         if is_certainly_unset:
             for operator in config.operators:
@@ -329,6 +335,7 @@ def _account_claims(node: Node, pack: Evidence[tuple[Token, ...]] | None) -> Evi
         )
         return Seen(accounts, files.where, files.lacking)
     listed_keys = node.resolver_accounts
+    # neither source gives the accounts, so return the more helpful of the two reasons
     if not isinstance(listed_keys, Seen) or pack is None:
         return better_reason(listed_keys, files)
     if isinstance(pack, Missing):

@@ -32,6 +32,7 @@ def with_reported_settings(node: Node) -> Node:
         return node
     config = evidence.value
     for unresolved in evidence.value.unknown:
+        # the change is the config with the server's value, and that value as text; None if the server reports none
         change = None if unresolved.is_block else _with_reported_value(node, config, unresolved.path)
         if change is not None:
             config, shown = change
@@ -73,6 +74,7 @@ def _with_reported_listener(config: NatsConfig, server: Server, path: tuple[str,
     """
     block = path[:-1]
     websocket = server.listener(Port.WEBSOCKET)
+    # a key outside of any block is about the client port
     if block == () and server.client_port:
         host = server.client_host
         port = server.client_port

@@ -255,10 +255,16 @@ class Pseudonyms:
     """
 
     def __init__(self, key: bytes, evidence: object, *hosts: str) -> None:
-        """Learn the names in the evidence, and assign pseudonyms to the servers and their peer IDs."""
+        """Learn the names in the evidence, and assign pseudonyms to the servers and their peer IDs.
+
+        ``key`` is the secret from which the pseudonyms are derived: the same key gives the same pseudonyms. ``hosts``
+        are further names to replace.
+        """
         self._key = key
         self._vocabulary = _vocabulary()
         self.mapping: dict[str, str] = {}
+        """the pseudonym of each real name that was replaced"""
+        # results for units of text: a word (node1-prod), a whole name, a part of a word, and a piece of free text
         self._word_cache: dict[str, str] = {}
         self._name_cache: dict[str, str] = {}
         self._atom_cache: dict[str, str] = {}
@@ -266,12 +272,15 @@ class Pseudonyms:
         self._issued: set[str] = set()
         """all pseudonyms so far, which must not be replaced a second time"""
         self._addresses: dict[str, str] = {}
+        """the pseudonyms of IP addresses"""
         self._peer_ids: dict[str, str] = {}
+        """by the peer ID of a server, the peer ID of its pseudonym"""
         self._known_names: frozenset[str] = frozenset()
         """the words that are names in the evidence, in lower case"""
         self._phrases: dict[str, set[tuple[str, ...]]] = {}
         """the names of several words, by their first word"""
         self._changes: Changes = {"Setting.path": self._path, "StreamConfig.settings": self._stream_settings}
+        """the fields of the model that need their own replacement function"""
         self._learn_evidence(evidence, hosts)
 
     def _learn_evidence(self, evidence: object, hosts: tuple[str, ...]) -> None:
@@ -281,16 +290,18 @@ class Pseudonyms:
         """
         server_names = set(hosts)
         learn = partial(self._learn, server_names)
-        # the keys of settings are skipped, because they are not names
+        # the keys of settings are skipped, because they are not names: ``tuple`` leaves a path as it is
         special_fields: Changes = {
             "Setting.path": tuple,
             "StreamConfig.settings": partial(_learn_setting_values, learn),
         }
+        # call ``learn`` for every text in the evidence; the result is not needed
         with_fields(evidence, learn, special_fields)
 
         server_pseudonyms = {name: self.name(name) for name in sorted(server_names) if name}
         renamed_servers = {name: pseudonym for name, pseudonym in server_pseudonyms.items() if name != pseudonym}
         self._peer_ids = {peer_id(name): peer_id(pseudonym) for name, pseudonym in renamed_servers.items()}
+        # every word and part of a word that has got a pseudonym so far is a name
         self._known_names = frozenset((*self._atom_cache, *map(str.lower, self.mapping)))
         # until now, peer IDs were replaced like any other word, so those results are forgotten
         for real_id in self._peer_ids:
@@ -303,15 +314,21 @@ class Pseudonyms:
         return with_fields(value, self._replace_field, self._changes)
 
     def name(self, text: str) -> str:
-        """Return a name, such as that of a host, a path or a subject, with every word replaced that is not a term."""
+        """Replace the words, keys and addresses in a name, such as a host name, a path or a subject, with pseudonyms.
+
+        Technical words that identify nobody, such as ``var`` or ``nats``, stay. So do fingerprints (``secret:...``),
+        which stand for masked secrets. The results for short texts are cached.
+        """
         replaced = self._name_cache.get(text)
         if replaced is not None:
             return replaced
-        # A fingerprint must stay whole, because half of it would look like a secret. The odd parts are fingerprints
+        # A fingerprint must stay whole, because half of it would look like a secret. The split keeps the fingerprints,
+        # at the odd indexes
         parts = _MASKED.split(text) if "secret:" in text else [text]
         replaced = "".join(
             part if index % 2 else _PIECE.sub(self._replace_piece, part) for index, part in enumerate(parts)
         )
+        # in a text such as "token: Jane", the new pseudonym looks like a secret
         if replaced != text and " " in text:
             replaced = self._mask_apparent_secrets(replaced)
         if len(text) < _MAX_CHUNK_LENGTH:
@@ -345,14 +362,19 @@ class Pseudonyms:
         """Remember the names in one field of the evidence, so that sentences can be searched for them later.
 
         The name of a server is also added to ``server_names``. Return the text unchanged.
+
+        ``field`` is the name of the model's field, such as ``Token.name``.
         """
         if field in _SERVER_FIELDS:
             server_names.add(text)
+        # The name of an account, or a certificate's subject such as "CN=Jane Doe,O=Acme", can have names of several
+        # words. Index each by its first word
         if field in _NAMING_FIELDS and " " in text:
             for name in _NAME_VALUE.findall(text):
                 words = tuple(_PHRASE_WORD.findall(name.lower()))
                 if 1 < len(words) <= _MAX_WORDS:
                     self._phrases.setdefault(words[0], set()).add(words)
+        # any short text is a name, except in the fields with sentences, and in those that must stay exactly as they are
         is_name = field not in _SENTENCES | _EXACT and text.count(" ") < _MAX_WORDS
         if is_name:
             self.name(text)  # this records its words in the mapping
@@ -445,7 +467,10 @@ class Pseudonyms:
         return match[0] if is_common else self.name(match[0])
 
     def _without_phrases(self, text: str) -> Iterator[str]:
-        """Yield a text in pieces, in which the known names of several words are replaced. The longest match wins."""
+        """Yield a text in pieces, with pseudonyms for the known names of several words, such as ``Jane Doe``.
+
+        ``_phrases`` has these names as tuples of lower-case words, by their first word. The longest match wins.
+        """
         words = list(_PHRASE_WORD.finditer(text))
         yielded_until = 0
         for index, first_word in enumerate(words):
@@ -453,6 +478,7 @@ class Pseudonyms:
             if phrases is None or first_word.start() < yielded_until:
                 continue  # no name begins with this word, or it is part of the previous name
             following = tuple(word[0].lower() for word in words[index : index + _MAX_WORDS])
+            # the length of the longest name that begins here; 0 if none matches
             word_count = next((count for count in range(len(following), 1, -1) if following[:count] in phrases), 0)
             if word_count:
                 begin = first_word.start()
@@ -462,9 +488,10 @@ class Pseudonyms:
         yield text[yielded_until:]
 
     def _replace_chunk(self, match: re.Match[str]) -> str:
-        """Replace the text between two spaces of a sentence if it is a name. The text before it helps to decide.
+        """Return a chunk, the text between two spaces of a sentence, with pseudonyms if it is a name.
 
-        Times, ordinary words and options such as `tls.ca_file` stay.
+        An ordinary word can be a name too, such as the user "mark". So the 24 characters before the chunk help to
+        decide. Times, ordinary words and options such as `tls.ca_file` stay. A very long chunk always counts as a name.
         """
         chunk = match[0]
         if _TIME.fullmatch(chunk):
@@ -475,13 +502,14 @@ class Pseudonyms:
         if len(chunk) > _MAX_CHUNK_LENGTH:
             return self.name(chunk)
 
+        # without the punctuation and the quotes around it
         word = chunk.strip(_AROUND)
         before = match.string[max(0, match.start() - 24) : match.start()]
         is_quoted = chunk[0] in _QUOTES
         is_known_name = word.lower() in self._known_names
-        # such as: user "mark", or leader grace:4222
+        # the chunk is quoted or has a port, and comes after a word such as "user" or "leader"
         is_announced = (is_quoted or _WITH_PORT.search(word)) and _NAMES_NEXT.search(before)
-        # such as: Remote: worker
+        # a name from the evidence is quoted, or comes after a label such as "Remote:"
         is_used_as_name = is_known_name and (is_quoted or _INTRODUCED.search(before))
         if is_announced or is_used_as_name:
             return self.name(chunk)
@@ -491,32 +519,38 @@ class Pseudonyms:
         if is_unsuspected and word.lower() in self._vocabulary.english:
             is_capitalised_inside = not word.islower() and _MID_SENTENCE.search(before)
             return self.name(chunk) if is_capitalised_inside else chunk
+        # the same rule for the words that are known only in an exact spelling
         if word in self._vocabulary.exact and word.istitle() and _MID_SENTENCE.search(before):
             return self.name(chunk)
 
         replaced = self._replace_chunk_without_context(chunk)
+        # the result for a quoted word or a known name depends on the text before it, so it is not cached
         if is_unsuspected:
             self._chunk_cache[chunk] = replaced
         return replaced
 
     def _replace_chunk_without_context(self, chunk: str) -> str:
-        """Replace a chunk as a name, unless it consists of words that messages use.
+        """Replace a chunk, the text between two spaces, with pseudonyms, unless it has only ordinary words of messages.
 
-        Fingerprints stay. In ``key=value`` with a known key, only the value is examined. Paths and addresses are names.
+        Fingerprints of secrets (``secret:...``) stay. In ``key=value`` with an ordinary key, the key stays and the
+        value is judged alone. What looks like a path or an address is always replaced.
         """
         if "secret:" in chunk:
-            # the odd parts are fingerprints
+            # the split keeps the fingerprints, at the odd indexes
             parts = _MASKED.split(chunk)
             if len(parts) > 1:
                 return "".join(
                     part if index % 2 else self._replace_chunk_without_context(part) for index, part in enumerate(parts)
                 )
+        # the key with its separator, if the chunk begins with one
         prefix = _KEY.match(chunk)
         if prefix is not None:
             key = prefix[1]
+            # the host of an address can look like a key
             is_address = _ADDRESS.match(chunk, prefix.start(1))
             if not is_address and self._has_only_message_words(key):
                 value = chunk[prefix.end() :]
+                # after a key such as "user", even an ordinary word is a name
                 announces_name = _NAMING_KEY.search(key)
                 replaced = self.name(value) if announces_name else self._replace_chunk_without_context(value)
                 return prefix[0] + replaced
@@ -527,9 +561,10 @@ class Pseudonyms:
         return all(map(self._is_message_word, _WORDS.findall(text)))
 
     def _is_message_word(self, word: str) -> bool:
-        """Tell whether messages use a word, or all parts of a word that hyphens or underscores join.
+        """Tell whether a word is ordinary vocabulary of log and error messages, and so needs no pseudonym.
 
-        A joined word is a name if the evidence has it as one. A number may follow only a few terms, as in ``utf-8``.
+        A word that hyphens or underscores join qualifies only if each part does, and if the evidence does not have the
+        whole as a name. A number may follow only a few technical terms: ``utf-8`` qualifies, but ``node-1`` is a name.
         """
         # the words and their separators alternate in this list
         parts = _JOINT.split(word)
@@ -550,9 +585,11 @@ class Pseudonyms:
         return (
             (len(part) < 2 and part.isascii())  # noqa: PLR2004 - a letter is nobody's name
             or part[0] in "-_"
+            # a word of messages: some are known only in one spelling, the others in any case
             or part in vocabulary.exact
             or part.lower() in vocabulary.messages
             or _NUMBER.fullmatch(part) is not None
+            # a class name such as NullPointerException, all of whose camel-case words are known
             or (
                 _CODE.search(part) is not None
                 and all(hump.lower() in vocabulary.messages for hump in _HUMP.split(part))
@@ -562,7 +599,11 @@ class Pseudonyms:
     # --- names
 
     def _replace_piece(self, match: re.Match[str]) -> str:
-        """Replace one match of ``_PIECE``, such as a word, a public key or an address, and record it in the mapping."""
+        """Return the pseudonym of one piece of a name, and record it in the mapping.
+
+        The name of the matching group is the kind of the piece: a "word", a public key, a digest, an address, or "kept"
+        for what identifies nobody, such as a time or a fingerprint. A pseudonym that was issued before stays too.
+        """
         text = match[0]
         kind = match.lastgroup
         if kind == "word":
@@ -613,9 +654,11 @@ class Pseudonyms:
             yield self._replace_part(part, is_name=is_host or is_numbered)
 
     def _replace_part(self, part: str, *, is_name: bool) -> str:
-        """Return the pseudonym of one part of a word. A number at its end stays, so that nodes keep their numbers.
+        """Return the pseudonym of one part of a word, such as ``web1`` in ``web1-prod``. A number at its end stays.
 
-        Separators, single letters, numbers and pseudonyms stay. A term stays too, unless the part ``is_name``.
+        So nodes keep their numbers. Separators, single letters, numbers and pseudonyms that were issued before stay
+        too. A technical word (``TERMS``), such as ``admin``, stays unless the part ``is_name``, and so could identify
+        someone. The ``_NUMBERED_TERMS``, such as ``tls`` and ``sha``, always stay, even with a number.
         """
         is_separator = part[0] in "-_"
         is_letter = len(part) == 1 and part.isascii()
@@ -625,6 +668,7 @@ class Pseudonyms:
         if lower in TERMS and (not is_name or lower in _NUMBERED_TERMS):
             return part
         numbered = _NUMBERED.fullmatch(part)
+        # ``_atom`` derives the pseudonym from a keyed hash
         if numbered is None:
             return self._atom(part)
         stem, number = numbered.groups()
@@ -653,7 +697,8 @@ class Pseudonyms:
             return pseudonym.upper()
         if name == name.capitalize():
             return pseudonym.capitalize()
-        # Each bit capitalises one of the five letters. The values 0, 1 and 31 would repeat the three cases above
+        # A name in mixed case gets a pattern of capitals from its hash. The pseudonym alternates five letters with
+        # digits, and each bit capitalises one letter. The values 0, 1 and 31 would repeat the three cases above
         capital_bits = 2 + self._digest(f"={name}", 1)[0] % 29
         characters = []
         for position, character in enumerate(pseudonym):
@@ -697,6 +742,7 @@ class Pseudonyms:
         # 10.0.0.0/8 has only 24 bits, so two of a few thousand addresses can collide. Then another hash is tried
         while canonical not in self._addresses:
             digest = self._digest(hashed_text, 16)
+            # a private address in fd00::/8 or 10.0.0.0/8
             packed = b"\xfd" + digest[:15] if is_ipv6 else b"\x0a" + digest[:3]
             candidate = str(ipaddress.ip_address(packed))
             if candidate not in self._issued:

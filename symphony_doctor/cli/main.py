@@ -155,9 +155,10 @@ class _Commands(SuggestingGroup):
         """Find the command that the first argument names. ``version`` and ``help`` work like the options."""
         if args[:1] == ["version"]:
             args = ["--version"]
+            # this prints the version and exits
             self.parse_args(ctx, args)
         if args[:1] == ["help"]:
-            # "help run" is "run --help", as in other command lines
+            # "help run" is "run --help", as in other command lines. A command has at most two words
             args = [*args[1:3], "--help"]
             if len(args) == 1:
                 click.echo(ctx.get_help())
@@ -210,6 +211,7 @@ def cli(context: click.Context, *, debug: bool) -> None:
         return
     from symphony_doctor.cli.on_node import forwarding_or_advice
 
+    # for the whole command: reach ports through SSH, and if that is refused, print the command to run on a node
     context.with_resource(forwarding_or_advice(context.ensure_object(Invocation).arguments))
     if debug:
         from symphony_doctor.cli.crash import show_tracebacks
@@ -241,6 +243,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
 def _run(arguments: Sequence[str]) -> int:
     """Run the command and return its exit status. Turn every exception into a message and a status."""
+    # the shell sets this variable when it asks for tab completion
     if "_SYMPHONY_DOCTOR_COMPLETE" in os.environ:
         from symphony_doctor.cli import completion
 

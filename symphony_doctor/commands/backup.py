@@ -222,10 +222,13 @@ def verify(
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
 
-    # the further tests need intact files
+    # The further tests need intact files. The first decrypts the saved identity, if the user has offered a key or a
+    # passphrase; the error is empty on success
     tests_identity = bool(passphrase_file or key or ask_passphrase) and not damaged
     identity_error = _test_identity(backup, key, passphrase_file) if tests_identity else ""
+    # gaps are the keys or messages that a saved stream lacks
     gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
+    # the trial really restores the backup, and its gaps replace those found above
     trial = None
     if restore_test and not damaged:
         from symphony_doctor.workflows.backup import trial as restore_trial
@@ -240,7 +243,7 @@ def verify(
         lines += trial.lines(backup)
     if tests_identity:
         document["identity_test"] = {"passed": not identity_error, "error": identity_error or None}
-        # a failure is the last line, and a success does not hide the verdict
+        # the report's first line is the verdict. A success goes below it, and a failure at the very end
         if identity_error:
             lines.append(f"The test of the identity FAILED: {identity_error}")
         else:

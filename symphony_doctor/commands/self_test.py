@@ -33,8 +33,10 @@ def command(target: Target) -> int:
     request = request_of(target)
     secrets = new_secrets()
     loaded = load_checks(None, request.judging)
+    # a full diagnosis shows which data is available, and which checks are skipped
     diagnosis = diagnose_with_snapshot(request, loaded.checks, secrets, problems=not_loaded(loaded), confirms=True)
     report, cluster = run_interruptible(diagnosis)
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
     write_clean(access_page(cluster, report, loaded.checks, width=width), secrets)
+    # "unproven" means that some of the requested data could not be read: exit status 3
     return UNPROVEN if report.is_unproven else 0

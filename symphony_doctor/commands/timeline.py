@@ -71,6 +71,7 @@ def command(
     # the repairs of this machine are not those of somebody else's bundle
     journal_directory = journal or (None if request.bundles else default_directory(request.environment))
     timeline, cluster = run_interruptible(read_timeline(request, since, until, journal_directory, secrets))
+    # mask secrets before the layout, and count the masked places for the warning
     (timeline, cluster_name), masked_count = secrets.clean_value((timeline, cluster.name))
     if is_json:
         document = json.dumps(timeline_document(timeline, cluster_name), indent=2) + "\n"
@@ -79,11 +80,13 @@ def command(
         document = timeline_screen(
             timeline, cluster_name, width=width, color=is_colored(color=not no_color), verbose=verbose
         )
+    # the requested addresses that do not respond and belong to no node
     for line in cluster.unseen:
         print_notice(secrets.redact(one_line(line)))
     form = Form.QUOTED if is_json else Form.PLAIN
     write_clean(ascii_only(document) if is_ascii() else document, secrets, form=form, masked=masked_count)
     has_unreadable_log = any(_is_unreadable(node.log) for node in cluster.nodes)
+    # a lane is the history of one node, and is covered where a log of it was read
     has_any_log = any(lane.covered for lane in timeline.lanes)
     return UNPROVEN if has_unreadable_log or cluster.unseen or not has_any_log else 0
 

@@ -52,6 +52,7 @@ def _with_causes(unsorted: Iterable[ReportedFinding], checks: Mapping[str, Check
     partly_explained = {
         item.id for item in findings if _lacks_cause_on_a_node(item, checks[item.code], findings, index)
     }
+    # by the ID of a symptom, the ID of its cause
     causes: dict[str, str] = {}
     for item in findings:
         cause = None if item.id in partly_explained else _first_cause(item, checks[item.code], index, causes)
@@ -59,12 +60,14 @@ def _with_causes(unsorted: Iterable[ReportedFinding], checks: Mapping[str, Check
             causes[item.id] = cause
     severities = {item.id: item.severity for item in findings}
     for item in findings:
+        # the findings that this one claims to explain. A link from one that it follows from would close a cycle
         for symptom in index.symptoms_of(item):
             can_be_claimed = symptom.id not in causes and symptom.id not in partly_explained
             if can_be_claimed and not _follows_from(item.id, symptom.id, causes):
                 causes[symptom.id] = item.id
-                # the cause takes the place of its symptom among the root causes
+                # the cause takes the place of its symptom among the root causes, so it must be at least as severe
                 severities[item.id] = max(severities[item.id], symptom.severity)
+    # these are listed under a cause, but can stay when only that is repaired
     waiting_ids = _ids_that_only_wait(findings, checks, index, causes)
     return [
         replace(item, cause=causes.get(item.id), severity=severities[item.id], only_waits=item.id in waiting_ids)
@@ -75,7 +78,11 @@ def _with_causes(unsorted: Iterable[ReportedFinding], checks: Mapping[str, Check
 def _lacks_cause_on_a_node(
     item: ReportedFinding, check: Check, findings: list[ReportedFinding], index: _FindingIndex
 ) -> bool:
-    """Tell whether a finding needs a cause on each of its nodes, and one of them has none."""
+    """Tell whether a finding needs a cause on each of its nodes, and one of them has none.
+
+    A node has a cause if another finding there claims to explain this code, or matches ``explained_by`` of the
+    ``check``.
+    """
     if not item.finding.needs_cause_on_each_node:
         return False
     explained_nodes: set[str] = set()
@@ -99,6 +106,7 @@ def _ids_that_only_wait(
     """
     by_id = {item.id: item for item in findings}
     explained = [item for item in findings if item.id in causes]
+    # a finding that is listed under a cause, but is not its consequence
     separate_faults = {
         item.id for item in explained if not _can_follow(item, checks[item.code], by_id[causes[item.id]])
     }
@@ -108,20 +116,24 @@ def _ids_that_only_wait(
         chain = _chain_of_causes(item_id, causes)
         return next(above for above in chain if above in separate_faults or above not in causes)
 
+    # a second fault can explain a finding in two ways: the finding's check names it, or it claims the finding
     staying_ids = {
         *separate_faults,
         *_ids_with_second_cause(explained, checks, index, fault_of),
         *_ids_claimed_by_second_fault(findings, index, causes, fault_of),
     }
+    # the chain of causes begins with the finding itself
     return {item.id for item in explained if not staying_ids.isdisjoint(_chain_of_causes(item.id, causes))}
 
 
 def _ids_with_second_cause(
     explained: list[ReportedFinding], checks: Mapping[str, Check], index: _FindingIndex, fault_of: Callable[[str], str]
 ) -> Iterator[str]:
-    """Yield the IDs of the findings for which ``explained_by`` also matches a problem that stems from another fault.
+    """Yield the IDs of the ``explained`` findings that could also be a symptom of another fault than their own.
 
-    ``fault_of`` maps the ID of a finding to the ID of the fault from which it stems.
+    ``fault_of`` maps the ID of a finding to that of the fault from which it stems. ``explained_by`` of a finding's
+    check describes its possible causes. The finding has a second cause if one of those that exist is worse than
+    information, and stems from another fault. An ID can be yielded more than once.
     """
     # a cache, because thousands of findings can have the same possible causes
     faults_by_match: dict[tuple[Because, tuple[_MatchKey, ...]], set[str]] = {}
@@ -129,6 +141,8 @@ def _ids_with_second_cause(
         for because in checks[item.code].explained_by:
             if because.code not in index.codes:
                 continue  # that check has no finding
+            # ``because.same`` says what cause and symptom must share, such as a node. Findings with equal values have
+            # the same possible causes
             match = because, tuple(_match_keys(item, because.same))
             if match not in faults_by_match:
                 problems = (other for other in index.matches(item, because) if other.severity > Severity.INFO)
@@ -149,10 +163,11 @@ def _ids_claimed_by_second_fault(
 
 
 def _can_follow(item: ReportedFinding, check: Check, cause: ReportedFinding) -> bool:
-    """Tell whether a finding is a consequence of its cause, and so ends when the cause is repaired.
+    """Tell whether a finding is a consequence of ``cause``, and so ends when the cause is repaired.
 
-    The state of servers and the complaints in their logs are consequences. An error in a file is one only if the cause
-    is on the same nodes. The settings and the content of streams stay as they are, and so can a note.
+    It is if it concerns the state of a server (a transient check) or its log, or if the cause claims to explain it. An
+    error in a file is a consequence only if the cause is on the same nodes. Anything else stays: the settings and the
+    content of streams, and mere information.
     """
     if item.severity is Severity.INFO:
         return False
@@ -303,10 +318,12 @@ def _first_cause(item: ReportedFinding, check: Check, index: _FindingIndex, caus
     """
     if item.finding.is_independent:
         return None
+    # each entry describes findings of another check that can cause those of this one
     for because in check.explained_by:
         for other in index.matches(item, because):
             # an informational finding does not cause a problem
             can_explain = other.severity > Severity.INFO or item.severity is Severity.INFO
+            # skip a finding that ``item`` itself claims to explain, or that the links already make its symptom
             if can_explain and not _claims(item, other) and not _follows_from(other.id, item.id, causes):
                 return other.id
     return None
@@ -348,7 +365,8 @@ def _in_report_order(
         return (is_ordinary, -item.severity, -symptom_count, item.code, subject.account or "", name, item.id)
 
     ordered: list[ReportedFinding] = []
-    # reversed, because the stack is emptied from its end
+    # Begin with the findings that have no cause (None). The order is reversed, because the stack is emptied from its
+    # end
     stack = sorted(symptoms_by_cause.get(None, ()), key=rank, reverse=True)
     while stack:
         item = stack.pop()

@@ -62,19 +62,22 @@ class Gating:
         self._gate = Gate(cluster, is_preview=True)
 
     def remedy(self, remedy: Remedy, repaired: Collection[Ground] = ()) -> Remedy:
-        """Return a remedy whose starts, stops and restarts the gate has judged.
+        """Return a remedy after the gate, which decides whether nodes may start or stop, has judged its steps.
 
         An allowed stop gets an ``ok-to-stop`` step before it. A refused start or stop replaces the whole remedy by the
         reason. After a refused restart, the other steps stay. ``repaired`` are the grounds for a refusal that the
         remedy's own steps remove.
         """
+        # a node must not start on a store that another node uses
         if blocker := self._refused_start(remedy.procedure):
             return withheld(remedy, blocker)
-        # during a failing rollout, a new pod would get the failing template
+        # During a failing rollout in Kubernetes, a new pod would get the failing template. So the remedy waits for the
+        # repair of the template (K8011), and is omitted if it would replace a pod whose container still runs
         if self._begins_with_start(remedy.procedure) and pod_failing_in_rollout(self._cluster):
             if refusal := self._refused_replacement(remedy.procedure):
                 return withheld(remedy, Blocker((refusal,), _WRONG_TEMPLATE))
             remedy = with_blocker(remedy, Blocker((), _WRONG_TEMPLATE))
+        # add to the costs that a stalled rollout continues once these nodes are up
         remedy = with_rollout_after_starts(remedy, self._cluster)
         if remedy.restarts_by_hand:
             remedy = self._with_manual_restarts_checked(remedy, repaired)
@@ -110,12 +113,18 @@ class Gating:
 
         If the gate refuses one, the remedy loses its commands. Otherwise it names the possible losses, and asks the
         operator to run ``ok-to-stop`` first.
+
+        The gate judges whether stopping a node is safe. ``repaired`` are its grounds for a refusal that the remedy
+        itself removes.
         """
+        # pretend that the restarts are steps, so that the gate inserts its decisions as ``OkToStop`` steps
         steps = self.steps(on_each(remedy.restarts_by_hand, Restart()), repaired)
         if blocker := _first_blocker(steps) or self._harmful_next_start(remedy.restarts_by_hand):
             return with_blocker(replace(remedy, procedure=(), commands=()), blocker)
+        # of the pretended procedure, keep only its costs: the data that the restarts can lose
         as_if_automatic = self._with_losses(replace(remedy, procedure=steps))
         remedy = replace(remedy, costs=as_if_automatic.costs)
+        # the last node of a decision is the one that is about to stop
         nodes_to_ask_for = [step.nodes[-1] for step in steps if isinstance(step, OkToStop)]
         if not nodes_to_ask_for:
             return remedy
@@ -149,18 +158,25 @@ class Gating:
         """Return the steps, with the gate's decision inserted before each one that stops or restarts a running node.
 
         ``repaired`` are the grounds for a refusal that these steps remove.
+
+        The gate judges whether stopping nodes is safe. Its decision is an ``ok-to-stop`` step, which carries the
+        refusal if there is one.
         """
         procedure = tuple(steps)
+        # for each stop or restart, all nodes that are down during it; empty for other steps
         stopped_at_step = _stopped_together(procedure)
-        # a procedure that stops a majority is marked as an outage of the cluster, so each node is judged alone
+        # A procedure that stops a majority is an intended outage of the cluster. The gate then judges each node alone,
+        # not together with those that are stopped already
         most_stopped = max(map(len, stopped_at_step), default=0)
         is_outage = self._cluster.size > 1 and most_stopped >= self._cluster.majority
         gated_steps: list[AnyStep] = []
         for position, (step, stopped_nodes) in enumerate(zip(procedure, stopped_at_step, strict=True)):
             node = self._cluster.node(step.node or "")
             if stopped_nodes and node is not None and not node.is_down:
+                # the grounds that do not count, because the procedure itself deals with them
                 waived = {*repaired, *self._waived_grounds(procedure, position)}
                 judged_nodes = (node.name,) if is_outage else stopped_nodes
+                # None means that the step is allowed, and needs no ok-to-stop before it
                 decision = self._decide(step, judged_nodes, waived, is_outage=is_outage)
                 if decision is not None:
                     gated_steps.append(decision)
@@ -173,18 +189,24 @@ class Gating:
         return step.operation is Operation.START or is_pod_restart
 
     def _waived_grounds(self, steps: tuple[AnyStep, ...], position: int) -> Iterator[Ground]:
-        """Yield the grounds on which the gate must not refuse the step at ``position``, given the other steps."""
+        """Yield the kinds of refusal that do not apply to the step at ``position``, which stops or restarts a node.
+
+        The gate decides whether a node may stop, and judges the cluster as it is. It does not know that the other
+        ``steps`` of the procedure remove some of its grounds for a refusal.
+        """
         step = steps[position]
         started_before = (
             self._cluster.node(earlier.node or "") for earlier in steps[:position] if self._is_start(earlier)
         )
         if any(node is not None and node.is_down for node in started_before):
             yield Ground.QUORUM  # by then, a node that is down will be back
+        # the steps put back the settings that an edit has removed from nats.config, so the next start loses none
         if self._corrects_edits(steps, step.node or ""):
             yield Ground.EDIT
+        # the remaining grounds are waived only for a stop, not for a restart
         if step.operation is not Operation.STOP:
             return
-        yield Ground.MEMORY  # the remedy names the loss, and ``fix`` wants it confirmed
+        yield Ground.MEMORY  # data in memory is lost, but the remedy says so and ``fix`` wants it confirmed
         yield Ground.VOLUME  # a stopped pod keeps its volumes
         if not self._gate.has_quorum:
             yield Ground.QUORUM  # it is lost already
@@ -230,29 +252,37 @@ class Gating:
     ) -> OkToStop | None:
         """Return the ``ok-to-stop`` step that precedes a stop or restart, with a refusal if the gate forbids it.
 
-        ``names`` are the nodes that are then stopped together, and the last is that of the step. ``waived`` are the
-        grounds that do not count. Return ``None`` if the step is allowed, but the command ``ok-to-stop`` would not
-        confirm that, or has nothing to protect.
+        The gate lists its reasons against a stop, each with a ground such as QUORUM. Some grounds forbid the step. The
+        others are doubts, which become the condition under which the operator may go on. ``names`` are the nodes that
+        are then stopped together, and the last is that of the step. ``waived`` are the grounds that do not count. With
+        ``is_outage``, the procedure stops a majority on purpose.
+
+        Return ``None`` if the step is allowed, but the command ``ok-to-stop`` would refuse it or has nothing to
+        protect.
         """
         operation = step.operation or Operation.STOP
         objections = self._gate.objections(names, operation)
-        # under the name of another node it adds nothing to the quorum, until this remedy gives it its own
+        # The remedy repairs whatever keeps the node from coming back, and the node runs under the name of another one.
+        # Then it adds nothing to the quorum until this remedy gives it its own name
         is_renamed = waived >= COMING_BACK and self._shares_server_name(names[-1])
         effects = self._gate.stopping(names)
 
+        # in an outage, only a node that would not come back, or a harmful edit, forbids the step
         forbidding = set(_FORBIDDING_IN_OUTAGE if is_outage else _FORBIDDING) - waived
         if is_renamed:
             forbidding.discard(Ground.QUORUM)
         if effects.shared_stores and operation is Operation.RESTART:
-            # a remedy that repairs another blocker to the start, such as a certificate, leaves the shared store
+            # the node would start on another node's store, which a remedy for another fault, such as a certificate,
+            # does not repair
             forbidding.add(Ground.CONFIGURATION)
         if effects.loses_only_positions:
-            forbidding.discard(Ground.MEMORY)  # the remedy names the loss, and ``fix`` wants it confirmed
+            forbidding.discard(Ground.MEMORY)  # no message is lost, and ``fix`` wants the rest confirmed
         for objection in objections:
             if objection.ground in forbidding:
                 return replace(_refusing_step(operation, names, objection), heading=step.heading)
 
-        # ok-to-stop would refuse what this remedy is there to do
+        # the step is allowed. Omit ok-to-stop if it would refuse what this remedy is there to do, or if no other node
+        # relies on these nodes
         is_repair = step.operation is Operation.STOP and any(objection.ground in waived for objection in objections)
         would_be_refused = is_outage or is_repair or is_renamed or effects.dangers
         if would_be_refused or not self._gate.serves(names):
@@ -275,6 +305,8 @@ class Gating:
         A certain loss makes the remedy destructive. Without one, the first possible loss is named.
         """
         operations = ((step.operation, step.node) for step in remedy.procedure if step.operation and step.node)
+        # what is lost if the steps run in this order: an OnlyCopy is a certain loss, and a PossibleLoss an uncertain
+        # one
         risks = self._holdings.lost_in_turn(operations)
         losses = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
         if len(losses) > _MAX_LISTED_LOSSES:
@@ -282,7 +314,8 @@ class Gating:
             losses[_MAX_LISTED_LOSSES:] = [f"{unlisted_count} more (see {doctor_command('ok-to-stop')})"]
         if losses:
             return replace(remedy, costs=(*remedy.costs, f"This loses {join_names(losses)}"), risk=Risk.DESTRUCTIVE)
-        # without access to a server every remedy would have the same doubt: the report lists that only once
+        # Name a possible loss only for a node that has answered. Without access to a server, every remedy would have
+        # the same doubt, which the report lists once
         answering_nodes = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
         for risk in risks:
             if isinstance(risk, PossibleLoss) and risk.node in answering_nodes:
@@ -311,9 +344,10 @@ def _first_blocker(steps: Iterable[AnyStep]) -> Blocker | None:
 
 
 def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:
-    """Return for each step that stops or restarts a node all nodes that are down at that moment, with its own last.
+    """Return, for each step, the nodes that the procedure has down during it; empty unless it is a stop or a restart.
 
-    The entry of any other step is empty.
+    The step's own node comes last. For the steps "stop a, stop b, start a, restart c", the result is ``[(a,), (a, b),
+    (), (b, c)]``.
     """
     still_stopped: list[str] = []
     nodes_by_step: list[tuple[str, ...]] = []
@@ -324,7 +358,9 @@ def _stopped_together(steps: Iterable[AnyStep]) -> list[tuple[str, ...]]:
         if step.operation is Operation.STOP:
             still_stopped = list(down_during_step)
         elif step.operation not in {None, Operation.REMOVE}:
-            still_stopped = other_nodes  # the node of this step runs again
+            # A start, restart or replacement leaves the node running. Other steps, such as an edit (None) or the
+            # removal of a peer, do not change which nodes are stopped
+            still_stopped = other_nodes
     return nodes_by_step
 
 

@@ -36,6 +36,7 @@ def mute(report: Report, checks: Iterable[Check], mutes: Iterable[Mute]) -> Repo
     muted_ids: set[str] = set()
     for result in results:
         for finding_id in result.findings:
+            # a muted finding takes all that it explains with it
             muted_ids.update(item.id for item in trees.below(finding_id))
     return replace(
         report,
@@ -72,36 +73,38 @@ class _CauseTrees:
 def _apply_mute(
     entry: Mute, max_severities: Mapping[Mute, Severity], report: Report, trees: _CauseTrees, today: date
 ) -> MuteResult:
-    """Return the state of one mute, with the findings that it hides and those that it names but does not hide.
+    """Return the state of one mute, with the findings that it hides and those that it matches but does not hide.
 
-    An expired mute hides nothing. Neither is a finding hidden if it, or one that it explains, is worse than the mute's
-    severity in ``max_severities``.
+    A mute is the user's request to hide findings of one check until a date. An expired mute hides nothing. Neither is a
+    finding hidden if it, or one that it explains, is worse than the mute's severity in ``max_severities``.
     """
     max_severity = max_severities[entry]
 
     def is_named(item: ReportedFinding) -> bool:
+        # a finding that merges several subjects also matches, if this mute and others cover all of them
         if _names_subject(entry, item.finding.subject):
             return True
         return _covers_merged_finding(entry, item, max_severities, trees, today)
 
     named_ids = tuple(item.id for item in report.findings if item.code == entry.code and is_named(item))
     if today > entry.until:
-        return MuteResult(entry, MuteState.EXPIRED, max_severity, (), named_ids)
+        return MuteResult(entry, MuteState.EXPIRED, max_severity, findings=(), over=named_ids)
     if not named_ids:
         # only a check that ran to its end shows that the mute is not needed
         statuses = (result.status for result in report.results if result.code == entry.code)
         has_check_decided = any(status in {Status.PASSED, Status.FAILED} for status in statuses)
         state = MuteState.UNUSED if has_check_decided else MuteState.UNDECIDED
-        return MuteResult(entry, state, max_severity, (), ())
+        return MuteResult(entry, state, max_severity, findings=(), over=())
     hidden_ids = []
     worse_ids = []
     for finding_id in named_ids:
-        if any(item.severity > max_severity for item in trees.below(finding_id)):
+        finding_and_symptoms = trees.below(finding_id)
+        if any(item.severity > max_severity for item in finding_and_symptoms):
             worse_ids.append(finding_id)
         else:
             hidden_ids.append(finding_id)
     state = MuteState.WORSE if worse_ids else MuteState.ACTIVE
-    return MuteResult(entry, state, max_severity, tuple(hidden_ids), tuple(dict.fromkeys(worse_ids)))
+    return MuteResult(entry, state, max_severity, findings=tuple(hidden_ids), over=tuple(dict.fromkeys(worse_ids)))
 
 
 def _covers_merged_finding(
@@ -110,10 +113,13 @@ def _covers_merged_finding(
     """Tell whether a mute, together with others, covers a finding that stands for several ``former_subjects``.
 
     The mute must name one of these subjects, and each of the rest must be named by a mute that still applies.
+
+    Earlier releases reported such a finding once for each subject, and the user's mutes may still name those.
     """
     former_subjects = item.finding.former_subjects
     if not any(_names_subject(entry, subject) for subject in former_subjects):
         return False
+    # the worst of the finding itself and all that it explains
     worst_severity = max(related.severity for related in trees.below(item.id))
     applying_mutes = [entry]
     for other, max_severity in max_severities.items():

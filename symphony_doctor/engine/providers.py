@@ -28,9 +28,10 @@ BUILT_IN_ACTIONS = Provider("symphony_doctor.repairs.actions", "symphony-doctor"
 
 
 def installed_providers() -> tuple[Provider, ...]:
-    """Return a provider for each entry point of the group ``symphony_doctor.checks``, the built-in one first.
+    """Return a provider for each installed package of checks: the built-in one first, the others by name.
 
-    The built-in one is recognised by its package, because anybody can name an entry point ``builtin``. If no other
+    Such a package has an entry point in ``GROUP``, ``symphony_doctor.checks``, which is also the module of the built-in
+    checks. These are recognised by that module, because anybody can name an entry point ``builtin``. If no other
     distribution can have checks, the slow search for entry points is skipped.
     """
     if not _others_have_checks(sys.path):

@@ -15,9 +15,10 @@ _TIMEOUTS: Final = SLOW_READS | {Reason.REQUEST_TIMED_OUT, Reason.LOG_TIMED_OUT}
 
 
 def timeouts_of(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[Gap, ...]:
-    """Return one timed-out read for each node that has any. A timeout of its log counts only if there is no other.
+    """Return one gap for each node on which a read has timed out, from the node's evidence or the results of checks.
 
-    The gaps of checks on a node that is down are left out: that it does not respond is a finding of its own.
+    A timeout of the node's log is chosen only if there is no other. The gaps of checks on a node that is down are left
+    out: that it does not respond is a finding of its own.
     """
     down_nodes = {node.name for node in cluster.nodes if node.is_down}
     gaps: list[Gap] = []
@@ -28,6 +29,7 @@ def timeouts_of(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[Gap, 
     gaps_with_logs_last = sorted(gaps, key=lambda gap: gap.missing.reason is Reason.LOG_TIMED_OUT)
     timeout_by_node: dict[str | None, Gap] = {}
     for gap in gaps_with_logs_last:
+        # the reason must be a slow read or request, and the deadline must have ended it. The first gap of a node wins
         if gap.missing.reason in _TIMEOUTS and gap.missing.state is State.TIMED_OUT:
             timeout_by_node.setdefault(gap.node, gap)
     return tuple(timeout_by_node.values())
@@ -47,6 +49,7 @@ def _missing_evidence(node: Node) -> Iterator[Missing]:
     if not node.is_down:
         parts += (node.server, node.routes, node.jetstream, node.meta_group, node.health, node.ping)
     for part in parts:
+        # evidence that was read can still be incomplete; ``lacking`` then has the reason
         missing = part.lacking if isinstance(part, Seen) else part
         if missing is not None:
             yield missing

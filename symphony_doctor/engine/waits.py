@@ -41,9 +41,10 @@ def _awaited_first(findings: list[ReportedFinding]) -> tuple[ReportedFinding, ..
     roots_by_code_and_severity = by_key(((root.code, root.severity), root) for root in roots)
     ordered_trees: dict[str, list[ReportedFinding]] = {}
     for root in roots:
-        # a warning of a loss of data stays on top
+        # the codes DL... warn of a loss of data, and no other finding may move above them
         may_be_overtaken = not root.code.startswith("DL")
         if may_be_overtaken and root.finding.remedies:
+            # ``after`` has the codes to repair first. Their findings go ahead, unless they have a place already
             for awaited_code in root.finding.remedies[0].after:
                 for awaited in roots_by_code_and_severity.pop((awaited_code, root.severity), ()):
                     ordered_trees.setdefault(awaited.id, tree_by_root_id[awaited.id])
@@ -75,9 +76,12 @@ def _waits_for_another(item: ReportedFinding) -> bool:
 
 
 def _with_awaited_codes(remedy: Remedy, own_code: str, root_codes: _RootCodes) -> Remedy:
-    """Replace the preconditions that describe a remedy's blockers by the codes of the root causes that report them.
+    """Return a remedy that says "after CODE" instead of describing a blocker that another finding reports.
 
-    A remedy never waits for ``own_code``, which is the code of its own finding.
+    A blocker is a reason why the remedy cannot be applied yet; its ``lines`` are among the preconditions.
+    ``root_codes`` maps each possible cause of a blocker to the codes of the root causes that report it in this run. If
+    there are any, they are added to ``remedy.after``, and the lines are dropped. A remedy never waits for ``own_code``,
+    which is the code of its own finding.
     """
     if own_code in remedy.after:
         remedy = replace(remedy, after=tuple(code for code in remedy.after if code != own_code))

@@ -27,6 +27,7 @@ def wide_encoding(data: bytes) -> str | None:
     for mark, name in _MARKS:
         if data.startswith(mark):
             return name
+    # the bytes at even and at odd offsets of the text's beginning
     even = data[0:HEAD:2]
     odd = data[1:HEAD:2]
     for letters, zeros, name in ((even, odd, "UTF-16LE"), (odd, even, "UTF-16BE")):

@@ -47,6 +47,7 @@ def parse_tls_files(config: Map, files: Mapping[str, RawFile]) -> TlsFiles:
     key_file = files[KEY]
     ca_file = files.get(AUTHORITY)
     certificate = None
+    # why the key and the certificate are not a pair; None if they are, or if they could not be compared
     flaw = None
     if isinstance(certificate_file.content, bytes):
         with suppress(FormatError):  # the certificate stays None, and is reported as damaged
@@ -58,7 +59,7 @@ def parse_tls_files(config: Map, files: Mapping[str, RawFile]) -> TlsFiles:
     ca_path = ca_file.path if ca_file else ""
     return TlsFiles(
         certificate=_file_with_condition(certificate_file, is_intact=certificate is not None),
-        # the key of another certificate is not damaged
+        # a key that merely belongs to another certificate (MISMATCH) is intact, and ``is_mismatched`` reports it
         key=_file_with_condition(key_file, is_intact=flaw in {None, MISMATCH}),
         authority=_file_with_condition(ca_file, is_intact=has_certificate(ca_file.content)) if ca_file else None,
         content=certificate,

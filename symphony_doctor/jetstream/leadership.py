@@ -56,9 +56,10 @@ async def renew_meta_leader(system: JetStream) -> bool:
 
 
 async def step_down(client: JetStream, stream: str, consumer: str = "", preferred: str = "") -> None:
-    """Ask the leader of a consumer, of a stream, or else of the meta group to step down, in favour of ``preferred``.
+    """Ask the leader of a Raft group to step down, in favour of the server ``preferred`` if one is named.
 
-    Temporary errors are ignored, so the caller must check the effect.
+    The group is that of the ``consumer`` if one is named, else that of the ``stream``, else the meta group. Temporary
+    errors, as during an election, are ignored and not retried (``patience=0``), so the caller must check the effect.
     """
     if not stream:
         subject = _META_STEP_DOWN
@@ -66,9 +67,11 @@ async def step_down(client: JetStream, stream: str, consumer: str = "", preferre
         subject = f"$JS.API.CONSUMER.LEADER.STEPDOWN.{stream}.{consumer}"
     else:
         subject = f"$JS.API.STREAM.LEADER.STEPDOWN.{stream}"
+    # the content of the response is not needed, so any ``object`` is accepted
     with ignoring(*TEMPORARY):
         if preferred:
-            # nats-server 2.10 rejects a preferred leader; then the request is repeated without one
+            # nats-server 2.10 rejects a preferred leader with this code. The error then skips the return, and the
+            # request is repeated without a preference
             rejection = Code.BAD_REQUEST if stream else Code.NO_PEERS
             with ignoring(rejection):
                 await client.change(subject, object, {"placement": {"preferred": preferred}}, patience=0)

@@ -163,6 +163,7 @@ class Ledger(Struct, frozen=True):
         Streams that differ are read again for ``seconds``, and for longer while a follower gets closer to its leader. A
         storage limit that was reached since the record is a difference too. ``replicas`` has the expected counts.
         """
+        # the part of the record that still differs; each round reads only that
         unsettled = record
         differences = list[Difference]()
         smallest_lags: dict[tuple[str, str], int] = {}
@@ -176,6 +177,7 @@ class Ledger(Struct, frozen=True):
             if not differences:
                 break
         try:
+            # the storage limits that are reached now. After a change, the query waits for the new usage to spread
             reached_limits = await read_full(self.account, self.servers, has_changed=self.seconds > 0)
             storage_differences = newly_full(record, reached_limits)
         except RepairFailed as error:
@@ -199,15 +201,16 @@ class Ledger(Struct, frozen=True):
         return await self._read(record.account, {stream.name for stream in record.streams})
 
     async def record(self, key: str, streams: Iterable[str], blocked: Collection[str] = ()) -> Record:
-        """Record streams of the account ``key`` from the servers' own reports, which works while a server is down.
+        """Record the state of ``streams`` of the account ``key``, for a comparison after a change.
 
-        ``take_record`` fails then, because the consumers on that server do not respond; here they are omitted. So is
-        a stream that was deleted. Each stream is recorded from its leader. The ``blocked`` streams cannot elect one,
-        and are recorded from their only running replica. Raises ``RepairFailed`` if another stream gets no leader in
-        time.
+        The source is each server's own report, so this works while a server is down. The consumers on that server, and
+        a stream that was deleted, are omitted. Each stream is recorded from its leader. The ``blocked`` streams cannot
+        elect one, and are recorded from their only running replica. Raises ``RepairFailed`` if another stream gets no
+        leader in time.
         """
         pending_names = set(streams)
         recorded = list[StreamCopy]()
+        # read again until every stream has a leader, or the time for an election is over
         async for _ in poll(SETTLE):
             reading = await self._read(key, pending_names)
             pending_names.difference_update(reading.absent)
@@ -220,8 +223,10 @@ class Ledger(Struct, frozen=True):
                     recorded.append(replace(leader, consumers=_leading_consumers(replicas_by_server)))
                     pending_names.remove(name)
             if not pending_names:
+                # the storage limits that are reached already must not count as a difference later
                 reached_limits = await read_full(self.account, self.servers)
                 return Record(key, tuple(recorded), reached_limits)
+            # raises if the connection is lost, which would otherwise look like a missing leader
             self.account.require_open("cannot record the streams")
         raise RepairFailed(f"stream {min(pending_names)} has no leader")
 
@@ -234,6 +239,7 @@ class Ledger(Struct, frozen=True):
         replicas_by_stream: dict[str, dict[str, StreamCopy]] = {}
         deleted_names: set[str] = set()
         with suppress(RequestFailed):
+            # ``servers`` is the access through the system account, or None
             streams_by_server = await self.servers.streams(key) if self.servers else {}
             for server, streams in streams_by_server.items():
                 for stream in streams:
@@ -242,6 +248,7 @@ class Ledger(Struct, frozen=True):
 
         async def ask_leader(name: str) -> None:
             with suppress(RequestFailed):
+                # patience=0 turns off the retries
                 if await self.account.stream_unless_deleted(name, patience=0) is None:
                     deleted_names.add(name)
                 elif self.servers is None:
@@ -259,15 +266,20 @@ class Ledger(Struct, frozen=True):
 
         Replicas that lack messages or consumer positions are copied again from a server that has everything. Otherwise
         an unfinished scaling is finished, or a stalled stream gets a new leader.
+
+        ``recorded`` is the stream as the ledger has it in ``record``, and ``differences`` say how it deviates from
+        that. ``replicas`` has the intended replica counts by stream; the default is the recorded count.
         """
         name = recorded.name
         kinds = {difference.kind for difference in differences}
         replica_count = replicas.get(name, recorded.config["num_replicas"])
+        # none of these repairs can bring back what is missing altogether
         if Kind.MISSING in kinds:
             return False
         lacks_data = bool(kinds & {Kind.MESSAGES, Kind.POSITION})
         if lacks_data:
-            # none of the other repairs is safe: a new leader could be a replica that lacks messages
+            # None of the other repairs is safe: a new leader could be a replica that lacks messages. ``hand_over``
+            # makes a server with all data the leader and returns its name, or an empty text if it cannot
             complete_server = await self.hand_over(record, recorded, replicas, differences) if replica_count > 1 else ""
             if not complete_server:
                 return False
@@ -275,6 +287,7 @@ class Ledger(Struct, frozen=True):
             await scaling.scale(self.account, name, replica_count, only_on=complete_server)
             return True
         info = await self.account.stream(name)
+        # the doctor keeps a note in the stream's configuration while it scales the stream
         is_scaling_unfinished = mark_of(info.config) is not None
         if is_scaling_unfinished:
             self.tell(f"finishing the scaling of stream {name}")
@@ -295,6 +308,8 @@ class Ledger(Struct, frozen=True):
         recorded. Return an empty text if no server qualifies, the followers cannot be read, or a leader does not
         move.
         """
+        # Only the server that had the only replica before the change qualifies, and only if no difference blames it.
+        # ``servers`` is the access through the system account, which reading the followers needs
         complete_server = original_holder(before, differences) if self.servers is not None else ""
         if not complete_server:
             return ""
@@ -306,6 +321,7 @@ class Ledger(Struct, frozen=True):
         # the followers were compared with the former leader only, so the choice must be confirmed against the new one
         without_waiting = replace(self, seconds=0.0)
         new_differences = await without_waiting.compare(replace(record, streams=(before,)), replicas)
+        # choose again by the same rule, from the differences under the new leader
         return original_holder(before, new_differences)
 
 

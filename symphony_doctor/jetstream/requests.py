@@ -63,6 +63,7 @@ async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
     current = {key: info.config.get(key) for key in before}
     if not settings_changed(current, before):
         return "the settings are as before"
+    # ``target.values`` are the settings that the update has made
     if changed_keys := settings_changed(current, target.values):
         raise RepairRefused(f"{', '.join(changed_keys)} changed after the repair")
     # a server enforces a lower limit at once, so each must stay at or above these values
@@ -72,8 +73,10 @@ async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
         lowest_safe_limits |= {key: current.get(key) or 0 for key in ("max_age", "max_msgs_per_subject")}
     for key, lowest_safe_limit in lowest_safe_limits.items():
         former_limit = before.get(key) or 0
+        # a limit of 0 or less means unlimited
         if 0 < former_limit < lowest_safe_limit:
             raise RepairRefused(f"the former {key} can delete messages. Lower it by hand if you accept that")
+    # write the present settings to the journal, before they are changed
     target.began(current)
     await target.client.update_stream({**info.config, **before})
     return f"restored {', '.join(before)}"

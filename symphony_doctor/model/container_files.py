@@ -45,6 +45,7 @@ def loses_data(node: Node) -> bool:
     # The place of the store is unknown. A container that has ended has lost its own files already, so only the volumes
     # of its pod are left to lose.
     container_runs = not pod.waiting
+    # /tmp is not taken for a place of the store
     has_volatile_volume = any(not mount.is_persistent and mount.path != "/tmp" for mount in pod.mounts)  # noqa: S108
     return container_runs or has_volatile_volume
 

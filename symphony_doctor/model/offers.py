@@ -99,10 +99,12 @@ def launcher() -> Launcher:
 def for_this_shell(command: tuple[str, ...]) -> tuple[str, ...]:
     """Return a command as the user must type it in the shell that started the doctor.
 
-    In a command of the doctor, the launcher replaces the plain name, and the user's directories of checks are added.
-    Any other command only loses a ``sudo`` that is not installed.
+    In a command of the doctor, the launcher, which is the command line that starts this installation, replaces the
+    plain name. The user's directories of checks are added. Any other command only loses a ``sudo`` that is not
+    installed.
     """
     current = _Current.launcher
+    # A report on bundles is about a cluster elsewhere. Only commands that read bundles or list checks run in this shell
     runs_here = "--bundle" in command or "checks" in command
     if _Current.carried.reads_bundles and not runs_here:
         return command  # it is for the cluster of the bundles, which another shell reaches
@@ -110,6 +112,7 @@ def for_this_shell(command: tuple[str, ...]) -> tuple[str, ...]:
         case ("sudo", program, _, *_) if program == PROGRAM:
             return (*current.as_root, *_with_own_checks(command[2:]))
         case (program, _, *_) if program == PROGRAM:
+            # with --sudo, the doctor becomes root by itself, so it needs no sudo in front
             start = current.with_sudo_option if "--sudo" in command else current.as_now
             return (*start, *_with_own_checks(command[1:]))
     return without_missing_sudo(command)
@@ -153,13 +156,16 @@ def node_options(usual: str = "--ssh or --node") -> str:
 
 
 def with_carried_options(arguments: Sequence[str]) -> tuple[str, ...]:
-    """Return the arguments of a command of the doctor, followed by those options of the running call that it takes.
+    """Return the ``arguments`` of a doctor command that a report offers, with options of the running call appended.
 
-    So an offered command works on the same cluster, with the same journal and the same service commands.
+    So an offered command works on the same cluster, with the same journal and the same service commands. Each command
+    gets only the groups of options that it accepts.
     """
+    # the options of the running call, in groups
     carried = _Current.carried
     command = _command_name(arguments)
     options: list[str] = []
+    # these commands accept the options that select a cluster, such as --node and --server
     if command in _OF_CLUSTER:
         options += carried.cluster
         if command == "credentials":
@@ -169,7 +175,7 @@ def with_carried_options(arguments: Sequence[str]) -> tuple[str, ...]:
     elif command in {"backup inspect", "backup verify"}:
         options += carried.backup
     if "--ssh" in arguments:
-        # it moves from the arguments to the options, so that it is not given twice
+        # --ssh is dropped from the arguments below. Add it here unless it is carried already, with --sudo if needed
         options += ssh_options(options)
     if command in _WITH_JOURNAL:
         options += carried.journal

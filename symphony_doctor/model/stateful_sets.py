@@ -114,7 +114,9 @@ def misnamed_routes(stateful_set: StatefulSet, node: Node) -> Iterator[tuple[Con
     routes_to_pods = []
     correctly_named_pods = set()
     for route in items_of(node.configured_routes):
+        # such as "nats-0", ["nats", "prod", "svc", ...]
         pod, *domain = _labels_of(route)
+        # the route names a pod of this StatefulSet, with at least a Service
         if domain and stateful_set.ordinal_of(pod) is not None:
             routes_to_pods.append((route, pod, domain))
             if domain[:2] == right_labels[: len(domain)]:
@@ -122,6 +124,7 @@ def misnamed_routes(stateful_set: StatefulSet, node: Node) -> Iterator[tuple[Con
     for route, pod, domain in routes_to_pods:
         service_and_namespace = domain[:2]
         is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
+        # a name with another third label than "svc" is not a name of Kubernetes
         is_in_cluster_domain = domain[2:3] in ([], ["svc"])
         if is_unresolved and is_in_cluster_domain and pod not in correctly_named_pods:
             yield route, ".".join(service_and_namespace)

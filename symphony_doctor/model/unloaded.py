@@ -65,17 +65,21 @@ def reloadable_copies(cluster: Cluster) -> dict[tuple[str, str], frozenset[str]]
 
     A server that fails to load a stream can delete its Raft log. Without a leader, the next election then ignores which
     replica is the newest. So only the newest ones may return, and only while no older one runs.
+
+    An unloaded replica is on a node's disk, but its server has not loaded it.
     """
     reloadable = {}
     for stream_key, unloaded_nodes in unloaded_copies(cluster.nodes).items():
         stream = cluster.stream(*stream_key)
         if stream is None:
             continue
+        # ``by_leader`` means that a leader has reported the stream
         needs_election = not stream.by_leader and stream.config.num_replicas != 1
         if not needs_election:
             reloadable[stream_key] = frozenset(unloaded_nodes)
             continue
         newest_nodes = _nodes_with_last_message(cluster, stream)
+        # ``listed_by`` are the nodes whose servers have the stream loaded
         runs_older_replica = not stream.listed_by <= newest_nodes
         reloadable[stream_key] = frozenset() if runs_older_replica else newest_nodes.intersection(unloaded_nodes)
     return reloadable

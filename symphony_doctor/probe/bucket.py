@@ -123,18 +123,20 @@ class Bucket:
             config = await self._choose_config(client)
             has_other_buckets = await self._remove_leftovers(client)
             async for attempt in poll(client.seconds, _RETRY_PAUSE):
-                # an interrupt must not hide whether the request created the bucket
+                # shield the request and keep its task, so that an interrupt does not hide whether it has created the
+                # bucket
                 self._creation = asyncio.create_task(self._create(client, config))
                 await asyncio.shield(self._creation)
+                # ``_create`` has stored its outcome in ``result``
                 failure = self.result.create.failure
                 has_reached_limit = failure is not None and failure.reason is Reason.ACCOUNT_LIMIT
                 if not has_reached_limit or not attempt.reserve_retry():
-                    return
+                    return  # created, failed for another reason, or out of time
                 # another probe may have the last stream that the account allows, or have released it just now
                 had_other_buckets = has_other_buckets
                 has_other_buckets = await self._remove_leftovers(client)
                 if not (had_other_buckets or has_other_buckets):
-                    return
+                    return  # no other probe uses up the limit, so waiting would not help
         except StepError as error:
             self.result = replace(self.result, create=error.step)
 
@@ -179,6 +181,7 @@ class Bucket:
         """
         can_ask = client.can_publish(f"{_API}INFO")
         account = await self._call(client, f"{_API}INFO") if can_ask else _Response()
+        # an account can have separate limits for each number of replicas
         tier = account.tiers.get(f"R{self.result.replicas}")
         limits = tier.limits if tier is not None else account.limits
         is_in_memory = limits.max_storage == 0 and limits.max_memory != 0
@@ -187,9 +190,11 @@ class Bucket:
         self._may_have_quota = not can_ask or quota >= 0
         max_stream_bytes = limits.memory_max_stream_bytes if is_in_memory else limits.storage_max_stream_bytes
         self.result = replace(self.result, storage="memory" if is_in_memory else "file")
+        # the settings of a key-value bucket with one value per key
         config = {
             "name": self._stream,
             "description": DESCRIPTION,
+            # this promises other probes that this one replies while it runs, so they can detect an abandoned bucket
             "metadata": {_REPLIES: "true"} if self._can_reply else {},
             "subjects": [f"$KV.{self._name}.>"],
             "storage": self.result.storage,
@@ -266,6 +271,7 @@ class Bucket:
             is_gone = isinstance(error, _RefusedError) and error.code == Code.NO_STREAM
             return NOT_TRIED if is_gone else error.step
         age = info.ts.timestamp() - info.created.timestamp() if info.ts and info.created else 0.0
+        # a probe makes its promise to reply with this key in the bucket's metadata
         would_have_replied = can_ask_owner and _REPLIES in info.config.metadata
         is_abandoned = would_have_replied or age > _ABANDONED_AFTER
         is_made_by_probe = info.config.description == DESCRIPTION
@@ -281,6 +287,7 @@ class Bucket:
         """
 
         def is_final(reply: Message) -> bool:
+            # returning false makes the client repeat the request
             error = _decode(reply).error
             # the code 0 stands for "no responders"
             is_temporary = error is not None and error.err_code in {0, Code.UNAVAILABLE}
@@ -290,6 +297,8 @@ class Bucket:
         response = _decode(await client.request(subject, body, is_final))
         if response.error is not None:
             code = response.error.err_code
+            # tell a limit of the account from a fault of the cluster. "No space" is one only if the account may have a
+            # quota
             is_limit = code in _ACCOUNT_LIMITS or (code in _NO_SPACE and self._may_have_quota)
             raise _RefusedError(code, response.error.description, is_limit=is_limit)
         return response

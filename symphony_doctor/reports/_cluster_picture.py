@@ -72,9 +72,10 @@ def _stream_cells(
     def count(states: Collection[CopyState]) -> int:
         return sum(streams for copies, streams in placement_counts.items() if copies[node_index].state in states)
 
-    # the replicas of a node that is down are offline, but still on its disk
+    # the replicas of a node that is down are offline, but still on its disk, so they count as present
     on_disk = {CopyState.OFFLINE} if node.state is NodeState.DOWN else set()
     has_unknown_replica = count({CopyState.UNKNOWN}) > 0
+    # a count is shown as a lower bound if some leader or replica is unknown
     return [
         _at_least(count({CopyState.LEADER}), is_partial=has_unknown_leader),
         _at_least(count(_PRESENT | on_disk), is_partial=has_unknown_replica),
@@ -155,11 +156,13 @@ def _moment_notes(overview: Overview, now: float) -> Iterator[str]:
         moment.node: moment.at or 0.0 for moment in overview.moments if moment.kind is MomentKind.QUORUM_REACHED
     }
     for moment in overview.moments:
+        # a moment is an event in a log; it is over if the quorum or the routes were restored afterwards
         if moment.at is None or moment.is_over:
             continue
         has_quorum_again = (
             moment.kind is MomentKind.QUORUM_LOST and quorum_reached_at.get(moment.node, 0.0) >= moment.at
         )
+        # a lost quorum and a route error last until something ends them
         is_unresolved = moment.kind in _PERSISTENT_MOMENTS and not has_quorum_again
         is_still_stopped = moment.kind is MomentKind.STOPPED and moment.node not in running_nodes
         if is_unresolved or is_still_stopped:

@@ -27,6 +27,7 @@ def access_words(report: Report) -> str:
     Return an empty string if no server was reached, or if the means are unknown.
     """
     probe = report.overview.probe
+    # a report of `probe` has a single login, as an ordinary user
     if probe is not None:
         if probe.is_own_user:
             return "Symphony account"
@@ -42,6 +43,8 @@ def access_words(report: Report) -> str:
     if any(access.means.is_system for access in successful):
         return one_line(text)
     if not text:
+        # without any login, the source "info" means that a port has sent its greeting, and "nats" that a server has
+        # responded
         was_port_reached = any("info" in node.sources for node in report.nodes)
         # a bundle of an earlier release has the answers of servers, but does not record how they were obtained
         has_unrecorded_login = any("nats" in node.sources for node in report.nodes)
@@ -62,6 +65,7 @@ def counts(results: Iterable[CheckResult], unit: str = "") -> str:
     "skipped", but is not counted as such.
     """
     all_results = list(results)
+    # ``passed_on`` names the nodes on which a skipped check has passed
     partly_passed = [result for result in all_results if result.passed_on]
     count_by_outcome = {
         "passed": sum(result.status is Status.PASSED for result in all_results),

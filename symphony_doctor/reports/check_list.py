@@ -51,6 +51,7 @@ def explain_check(check: Check, *, width: int = 80) -> str:
         )
     if check.explained_by:
         facts.append(("Explained by", because_words(check.explained_by)))
+    # the fault can pass by itself
     if check.transient:
         facts.append(("Passes", TRANSIENT))
     facts.append(("Origin", one_line(check.origin) or "unknown"))

@@ -113,13 +113,15 @@ def is_ordinary(secret: str) -> bool:
     """
     # in `password: admin, then` the comma belongs to the sentence
     secret = secret.rstrip(":.,;") or secret
+    # words with a short number at the end, or a number alone
     if len(secret) < _MAX_WORD_CHARACTERS and _WORD.fullmatch(secret):
         return True
     if len(secret) < _MAX_ADDRESS_CHARACTERS and _ADDRESS.fullmatch(secret):
         return True
+    # any other text of 8 or more characters is distinctive
     if len(secret) >= _MIN_ALWAYS_DISTINCTIVE_CHARACTERS:
         return False
-    # a short secret stands out only if it mixes several classes of characters
+    # a shorter one is distinctive only if it has at least 5 characters and mixes several classes of them
     return len(secret) < _MIN_DISTINCTIVE_CHARACTERS or _count_character_classes(secret) < _MIN_CHARACTER_CLASSES
 
 
@@ -136,6 +138,8 @@ def needles(secret: str, fingerprint: str, *, ordinary: bool | None = None) -> I
     """Yield a search pattern for each distinct spelling of a secret, such as base64 or URL encoding; plain first.
 
     A secret that could be an ordinary word gets only its plain spelling. ``ordinary`` overrides that judgement.
+
+    ``fingerprint`` is the text that replaces a match.
     """
     if ordinary is None:
         ordinary = is_ordinary(secret)
@@ -150,6 +154,7 @@ def needles(secret: str, fingerprint: str, *, ordinary: bool | None = None) -> I
         # the search is faster for a short part from the middle than for the whole pattern
         anchor_offset = max(0, (len(pattern) - _ANCHOR_BYTES) // 2)
         anchor = pattern[anchor_offset : anchor_offset + _ANCHOR_BYTES]
+        # a pattern that is one long run of characters, such as base64, is searched only in a document's long runs
         yield Needle(pattern, anchor, anchor_offset, fingerprint, kind, form, ordinary, is_run(pattern))
 
 
@@ -177,6 +182,9 @@ def mask(document: bytes, wanted: Iterable[Needle]) -> bytes:
     """Replace every match of a secret by its fingerprint. Overlapping matches become one mask.
 
     If only a part of a secret matches, the whole encoded run around that part is replaced.
+
+    ``wanted`` are the search patterns (needles), one for each spelling of a secret. An encoded run is a stretch of
+    characters such as base64.
     """
     spans = []
     for needle in _possible_needles(document, wanted):
@@ -227,7 +235,10 @@ def _span_to_mask(document: bytes, start: int, needle: Needle) -> tuple[int, int
 
 
 def _stands_as_password(document: bytes, start: int, end: int) -> bool:
-    """Tell whether a word stands where a password would: after a name such as ``password``, or in a URL."""
+    """Tell whether a word stands where a password would: after a name such as ``password``, or in a URL.
+
+    The word is ``document[start:end]``.
+    """
     is_part_of_word = _WORD_CHARACTER.match(document, end) or (start and _WORD_CHARACTER.match(document, start - 1))
     if is_part_of_word:
         return False

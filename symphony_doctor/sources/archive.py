@@ -111,6 +111,7 @@ def _open_archive(path: Path) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
     try:
         with path.open("rb") as packed, gzip.open(packed, "rb") as file:
             kind = packing.packing_of(packed.peek(packing.HEAD))
+            # None is an unknown format, which gzip then rejects with its own error
             if kind not in {"gzip", None}:
                 raise BundleError(f"it is not a .tar.gz file, but packed with {kind}. {_UNPACK_HINT}")  # noqa: TRY301
             size = os.fstat(packed.fileno()).st_size
@@ -196,11 +197,13 @@ def _checked_files(unpacked: _BoundedReader, packed_size: int) -> Iterator[tuple
             raise BundleError(f"{member.name} would unpack to more than {max_file_bytes:,} bytes")
         if total_bytes > max_total_bytes:
             raise BundleError(f"it would unpack to more than {max_total_bytes:,} bytes")
+        # the reader fails beyond its allowance of bytes, so raise that by this file and the next header
         unpacked.allow(member.size + _MAX_HEADER_BYTES)
         content = archive.extractfile(member)
         if content is None:
             raise BundleError(f"{member.name} has no content")
         yield member.name, content
+    # allow for the blocks that end a tar archive
     unpacked.allow(2 * _MAX_HEADER_BYTES)
     _refuse_trailing_data(cast("IO[bytes]", archive.fileobj))
 

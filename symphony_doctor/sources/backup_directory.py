@@ -55,14 +55,17 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
     unusable = list[BackupSummary]()
     best_by_stream: dict[tuple[str, str], _StreamInBackup] = {}
     for folder in folders:
+        # the name of a backup's folder has a suffix until the backup is finished
         has_incomplete_suffix = bool(folder.suffix)
         may_be_first_complete = not complete and not has_incomplete_suffix
         if not may_be_first_complete and deadline.remaining < deadline.seconds / 2:
             continue  # the second half of the time is reserved for finding one complete backup
         listed = describe(folder)
+        # the folder has no readable manifest
         if listed.backup is None:
             if may_be_first_complete and _is_denied(folder):
                 return Missing.of(Reason.PERMISSION_DENIED, str(folder))
+            # an unfinished backup is not damaged for lacking its manifest
             damage = None if has_incomplete_suffix else Missing.of(Reason.INVALID, str(folder), listed.reason)
             unusable.append(BackupSummary(str(folder), listed.started_at.timestamp(), damage=damage))
             continue
@@ -71,6 +74,7 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
             complete.append(_summarize(folder, manifest))
         else:
             unusable.append(_summarize(folder, manifest))
+        # even a backup that is not whole can have the best copy of some stream
         _update_best_backups(best_by_stream, folder, manifest)
     streams = tuple(best_by_stream[key].backup for key in sorted(best_by_stream))
     return Seen(Backups(where, complete=tuple(complete), unusable=tuple(unusable), streams=streams), where)
@@ -92,9 +96,11 @@ def _update_best_backups(
     """
     started_at = manifest.started_at.timestamp()
     name_counts = Counter(account.name for account in manifest.accounts)
+    # a name is recorded only if it identifies one account
     unique_names = {account.id: account.name for account in manifest.accounts if name_counts[account.name] == 1}
     for stream in manifest.streams:
         newer = best_by_stream.get(stream.key)
+        # the newer backup is empty, and retention does not explain why this older one has more
         is_emptied_since = newer is not None and not newer.saved.messages and is_fuller(stream, newer.saved)
         if newer is None or is_emptied_since:
             account_name = unique_names.get(stream.account, "")

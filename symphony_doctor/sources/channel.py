@@ -63,21 +63,32 @@ class Channel:
     _reader: asyncio.StreamReader
 
     def __init__(self, endpoint: Endpoint, context: ssl.SSLContext, origin: str | None = "", address: str = "") -> None:
-        """Prepare a connection, without opening it. An empty ``origin`` or ``address`` means that of the endpoint."""
+        """Prepare a connection, without opening it.
+
+        ``origin`` is the Origin header of a WebSocket: that of the endpoint if it is empty, and no header if it is
+        ``None``. ``address`` is the host to connect to instead of the endpoint's, whose name TLS and HTTP still use.
+        """
         self.endpoint = endpoint
         self.stage = Stage.NAME
+        """the step of the connection that is being tried, so that an error can name it"""
         self.response: Response | None = None
         self.info: ClientInfo | None = None
+        """the server's greeting"""
         self.tls: ssl.SSLObject | None = None
         self.chain: tuple[bytes, ...] = ()
+        """the certificates that the other side has presented"""
         self.is_tls_first = False
+        """the TLS handshake came before the greeting"""
         self.expects_tls_first = False
+        """set by the caller, to try that order without waiting for a greeting"""
         self.authority = endpoint.authority
+        """the value of the HTTP header Host"""
         self._context = context
         self._origin = endpoint.origin if origin == "" else origin
         self._address = address or endpoint.host
         self._writer: asyncio.StreamWriter | None = None
         self._frames: FrameProtocol | None = None
+        """the WebSocket framing; ``None`` unless the connection was upgraded"""
         self._buffer = bytearray()
 
     async def open(self, deadline: Deadline, connect_within: float | None = None) -> None:
@@ -96,6 +107,7 @@ class Channel:
             if self.endpoint.protocol is Protocol.HTTP:
                 await self._request({"Accept": "application/json", "Connection": "close"})
                 return
+            # the remaining protocol is WebSocket
             await self._upgrade()
             await self._greet()
 
@@ -104,6 +116,7 @@ class Channel:
         async with self._reporting_stage(deadline):
             self.stage = Stage.LOGIN
             fields = {"verbose": False, "name": "symphony-doctor", "lang": "python3", "protocol": 1, **options}
+            # the callbacks that return the user's JWT and sign the nonce of the server's greeting; empty without a user
             signer = sign_in(user)
             if signer and self.info is not None:
                 fields["jwt"] = signer["user_jwt_cb"]().decode()
@@ -229,15 +242,17 @@ class Channel:
         greeting = asyncio.create_task(self._greet())
         try:
             seconds_to_wait = 0 if self.expects_tls_first else min(PATIENCE, deadline.remaining / 2)
+            # the set of finished tasks is empty if the greeting is late
             is_greeted, _ = await asyncio.wait({greeting}, timeout=seconds_to_wait)
             if not is_greeted and await self._switch_to_tls_first(greeting, deadline):
-                return
+                return  # the second connection has replaced the first, and has read the greeting over TLS
             info = await greeting
         finally:
             greeting.cancel()
             await asyncio.gather(greeting, return_exceptions=True)
         if info.tls_required or self.endpoint.tls:
             await self._start_tls()
+            # the handshake has passed, so a later error must not be attributed to TLS
             self.stage = Stage.GREETING
 
     async def _switch_to_tls_first(self, greeting: asyncio.Task[ClientInfo], deadline: Deadline) -> bool:
@@ -251,6 +266,7 @@ class Channel:
         try:
             await asyncio.wait({greeting, handshake}, return_when=asyncio.FIRST_COMPLETED)
         finally:
+            # if the greeting came first, the error is the cancellation. It is None only if the handshake has succeeded
             handshake.cancel()
             (error,) = await asyncio.gather(handshake, return_exceptions=True)
         if isinstance(error, PathError) and isinstance(error.__cause__, ssl.SSLCertVerificationError):
@@ -259,6 +275,7 @@ class Channel:
         if error is not None:
             return False
 
+        # give up the first connection, and take over the second
         greeting.cancel()
         await asyncio.gather(greeting, return_exceptions=True)
         self.close()

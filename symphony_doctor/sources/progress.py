@@ -73,9 +73,12 @@ class ProgressControl(Struct, frozen=True):
         displayed; ``work`` must enforce its deadline. ``work`` is a callable, so that skipped work leaves no
         coroutine to close.
         """
+        # the user has interrupted already
         if self.is_over:
             return instead(INTERRUPTED)
+        # the activity is displayed during this block
         with self.telling(who, what, seconds):
+            # without a stop event, the work cannot be interrupted
             if self.stop is None:
                 return await work()
             return await _result_unless_stopped(asyncio.ensure_future(work()), self.stop, instead)

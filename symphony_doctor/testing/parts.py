@@ -54,7 +54,9 @@ def token(kind: str, subject: str, issuer: str, **claims: object) -> Token:
     result = replace(defaults, **claims)
     if "tiers" in claims or not result.grants_jetstream:
         return result
-    return replace(result, tiers=(Tier(0, result.max_memory, result.max_file, -1, -1),))
+    # 0 replicas means that the tier applies to all streams, and -1 means unlimited
+    tier = Tier(replicas=0, max_memory=result.max_memory, max_file=result.max_file, max_streams=-1, max_consumers=-1)
+    return replace(result, tiers=(tier,))
 
 
 def stream_state(

@@ -36,22 +36,28 @@ class _PresenceChange(NamedTuple):
 def outages_of(histories: Sequence[NodeHistory], absences: Sequence[Absence], peer_logs: Witnesses) -> list[Outage]:
     """Return the periods in which writes failed, sorted by time and without overlaps. Very short pauses are left out.
 
-    All writes fail while a majority is wholly absent, and until the first election after that. Some streams fail until
-    their own election, also after only their leader was lost or deposed.
+    An absence is a period in which a node was missing from the cluster. An outage has the scope ALL if every write
+    failed, or STREAMS if only some streams did. ``peer_logs`` has the elections that the nodes have logged.
     """
     node_count = len(histories)
+    # all writes fail while a majority is wholly absent, and until the first election after that
     whole_absences = [absence for absence in absences if absence.is_whole]
     outages = [
         replace(outage, until=_first_election(outage.until, peer_logs), scope=Scope.ALL)
         for outage in without_majority(whole_absences, node_count)
     ]
+    # a node had no quorum, and too few logs show whether the others had one
     outages += _unconfirmed_outages(histories, absences)
+    # after any lack of a majority, some streams fail until the last of the elections
     outages += [
         replace(outage, until=_last_election(outage.until, peer_logs))
         for outage in without_majority(absences, node_count)
     ]
+    # the streams that an absent node has led fail until they have a new leader
     outages += (Outage(absence.at, _replaced_at(absence, peer_logs), Scope.STREAMS) for absence in absences)
+    # so do those of a leader that was deposed while it ran
     outages += _outages_after_depositions(histories, peer_logs)
+    # a run is a series of outages without a break, and its whole length decides whether it is too short
     long_runs = (run for run in _contiguous_runs(_without_overlaps(outages)) if run[-1].until - run[0].at >= SHORTEST)
     return list(chain.from_iterable(long_runs))
 
@@ -81,6 +87,7 @@ def without_majority(absences: Iterable[Absence], size: int) -> Iterator[Outage]
         if lacks_majority and began_at is None:
             began_at = change.at
         elif not lacks_majority and began_at is not None:
+            # without a majority the streams are unavailable. An outage is open if the absence that ends it still lasts
             yield Outage(began_at, change.at, Scope.STREAMS, is_open=change.absence.is_open)
             began_at = None
 
@@ -122,7 +129,10 @@ def _last_election(after: float, peer_logs: Witnesses) -> float:
 
 
 def _replaced_at(absence: Absence, peer_logs: Witnesses) -> float:
-    """Return the time of the last election that the absence of a node has caused; its begin if it caused none."""
+    """Return when the streams that an absent node had led got their last new leader; the absence's start if none did.
+
+    An election counts if it took place within two election rounds of that start, and the absence has caused it.
+    """
     # a server that is stopped hands its streams over, so only a sudden end leaves streams without a leader
     is_sudden = absence.cause.kind is not EventKind.STOPPED
     election_times = []
@@ -130,6 +140,7 @@ def _replaced_at(absence: Absence, peer_logs: Witnesses) -> float:
         has_other_winner = election.winner != absence.node
         if election.former_leader == absence.node:
             is_during_absence = election.at < absence.until + timing.ELECTION_ROUND
+            # if the node has won again after an orderly stop, the stream was never left without a leader
             is_caused = is_during_absence and (has_other_winner or is_sudden)
         else:
             # a stream whose former leader is unknown may have been led by this node

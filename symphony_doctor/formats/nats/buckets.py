@@ -126,10 +126,12 @@ class Bucket(Struct, frozen=True):
         with the step of the restore.
         """
         _version, *stored_lines = stored.split(b"\r\n")
-        # the server would obey the old Nats- headers again
+        # drop the directives, which are the Nats- headers that the server would obey again
         lines = [line for line in stored_lines if line and not _DIRECTIVE.match(line)]
         if step:
+            # the header Restored-By names the step, and replaces that of an earlier restore
             lines = [MARK + step.encode(), *(line for line in lines if not line.startswith(MARK))]
+        # a deleted key has a marker: KV-Operation with DEL or PURGE, or the server's own, which names no operation
         marker = _DELETE_MARKER.search(stored)
         operation = marker[2] if marker else None
         if marker and not operation:  # the server's own marker, Nats-Marker-Reason, was dropped above

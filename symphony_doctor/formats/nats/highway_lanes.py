@@ -79,14 +79,21 @@ def _initial_state(key: _Lanes, rows: int) -> _Lanes:
 def _update_whole_packets(
     state: _Lanes, packets: NDArray[np.void], starts: NDArray[np.int64], packet_counts: NDArray[np.int64]
 ) -> None:
-    """Mix the whole packets of each message into its row. The longest messages are the first rows."""
+    """Mix the whole 32-byte packets of many messages into their hash states, one packet of all messages at a time.
+
+    ``state`` has a row for each message. ``starts`` has its offset in the data, and ``packet_counts`` its number of
+    whole packets. ``packets[n]`` is the packet at byte ``n``. The messages are sorted by falling length, so those that
+    still have packets are always the first rows.
+    """
     packets_done = 0
+    # the distinct counts in rising order. At each of them, some messages end
     distinct_counts = np.flatnonzero(np.bincount(packet_counts)).tolist()
     for packet_count in distinct_counts:
         unfinished_rows = np.count_nonzero(packet_counts >= packet_count)
         lanes = tuple(state[:, :unfinished_rows])
         unfinished_starts = starts[:unfinished_rows]
         for number in range(packets_done, packet_count):
+            # packet ``number`` of each unfinished message
             next_packets = packets[number * _PACKET_BYTES :][unfinished_starts]
             _update(lanes, next_packets.view("<u8").reshape(unfinished_rows, 4))
         packets_done = packet_count
@@ -105,6 +112,10 @@ def _update_rest(state: _Lanes, rests: bytes, sizes: NDArray[np.int64]) -> None:
     """Mix the last 1 to 31 bytes of each message into its row, as ``UpdateRemainder`` of HighwayHash does.
 
     ``rests`` has 32 bytes for each message, of which the first ``sizes`` count.
+
+    ``state`` has the hash's four vectors, beginning with v0 and v1, each with one row per message. The steps follow the
+    reference implementation, but for all messages at once. "<u4" and "<u8" view the same bytes as words of 32 and 64
+    bits.
     """
     # add the size to each 32-bit half of v0, and rotate each half of v1 by it
     bits = sizes.astype("<u4").repeat(8).reshape(-1, 8)
@@ -113,9 +124,11 @@ def _update_rest(state: _Lanes, rests: bytes, sizes: NDArray[np.int64]) -> None:
     halves[:] = halves << bits | halves >> (np.uint32(32) - bits)
     # the packet has the whole 32-bit words of the rest, and then zeros
     packet = np.frombuffer(rests, "<u4").reshape(-1, 8) * _WHOLE_WORDS.take(sizes // 4, axis=0)
+    # the offset in ``rests`` at which each rest ends
     ends = np.arange(0, len(rests), _PACKET_BYTES) + sizes
-    # a rest of 16 bytes or more puts its last four bytes at the end of the packet
+    # the bytes beyond the whole words go to a place that depends on the size of the rest
     is_long = sizes >= _PACKET_BYTES // 2
+    # a rest of 16 bytes or more puts its last four bytes into the last word of the packet
     packet[:, 7] = np.where(is_long, at_every_byte(rests, "<u4")[ends - 4], 0)
     # a shorter one puts the first, the middle and the last of its 1 to 3 odd bytes at the bytes 16 to 18
     odd_bytes = sizes & 3

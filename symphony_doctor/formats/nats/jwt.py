@@ -393,6 +393,7 @@ def _kind_and_version(claims: dict[str, Any], nats: dict[str, Any]) -> tuple[str
         raise JwtError(Reason.NEWER_VERSION, f"version {version}, but servers support only up to {_MAX_VERSION}")
     if not kind:
         raise JwtError(Reason.WRONG_TYPE, "the claims contain no NATS type")
+    # the JWT of an operator, an account or a user must have a version
     if kind in _SUBJECTS and version < 1:
         raise JwtError(Reason.BAD_CLAIMS, "nats.version is missing")
     return kind, version
@@ -513,17 +514,20 @@ def _revocations(claims: dict[str, Any]) -> tuple[tuple[str, int], ...]:
 
 
 def _read_share(entry: dict[str, Any], own_key: str) -> Share:
-    """Return an entry of an account's exports or imports. Only an import names another account.
+    """Convert one entry of an account's exports or imports to a ``Share``. Only an import names another account.
 
-    In the subject of an import, `OWN_NAME` replaces `own_key`, so that the imports of accounts can be compared.
+    ``own_key`` is the public key of the account. In the subject of an import, the placeholder ``OWN_NAME`` replaces it,
+    so that the imports of different accounts can be compared.
     """
     kind = read_text(entry, "type")
     subject = read_text(entry, "subject")
     exporter = read_text(entry, "account")
     if not exporter:
+        # a private export needs an activation token, unless its subject contains the key of the importer
         is_private = read_boolean(entry, "token_req") and not entry.get("account_token_position")
         return Share(kind, subject, is_private=is_private, revocations=_revocations(entry))
-    if kind == "service":  # in the older notation, `subject` is the importer's
+    if kind == "service":
+        # in the older notation of a service import, `to` is the exporter's subject and `subject` the importer's
         subject = read_text(entry, "to") or subject
     activation = _read_activation(read_text(entry, "token"))
     tokens = [OWN_NAME if token == own_key else token for token in subject.split(".")]

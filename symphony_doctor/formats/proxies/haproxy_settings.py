@@ -35,6 +35,7 @@ def policies(lines: Sequence[Line], where: str, redact: Callable[[str], str]) ->
     """
     headers: list[Policies] = []
     for stage in ("http-response", "http-after-response"):
+        # a rule on this header is like: http-response set-header Content-Security-Policy VALUE
         rules = (line for line in lines if line.starts(stage) and line.word(2).lower() == HEADER)
         for rule in rules:
             _, action, _, *arguments = rule.words
@@ -45,6 +46,7 @@ def policies(lines: Sequence[Line], where: str, redact: Callable[[str], str]) ->
                     headers = [content_policy.parse(value, rule.where, redact)]
                 case "add-header", [value]:
                     headers.append(content_policy.parse(value, rule.where, redact))
+                # further arguments are a condition, such as "if ..."
                 case _:
                     headers.append(content_policy.unknown(rule.where, "a condition"))
     return content_policy.joined(headers, where)

@@ -80,6 +80,7 @@ def _read_project(data: bytes, path: str, read_include: ReadInclude) -> compose_
 
     def read_file(name: str) -> bytes | None:
         try:
+            # ``read_include`` yields the name and the content of each matching file
             return next((content for _, content in read_include(name)), None)
         except OSError:
             return None
@@ -99,15 +100,22 @@ class _Labels:
     """Services and routers of all containers of a project, by layer and name."""
 
     def __init__(self, project: compose_file.Project, text: str, path: str) -> None:
-        """Collect the labels of all containers. ``text`` and ``path`` are those of the file, to find line numbers."""
+        """Collect Traefik's configuration from the labels of all containers of a Compose project.
+
+        ``text`` and ``path`` are those of the Compose file, to find line numbers.
+        """
         self.text = text
         self.path = path
         self.servers: dict[tuple[Layer, str], list[_Server]] = defaultdict(list)
+        """the backends of each Traefik service, by layer (HTTP or TCP) and service name"""
         self.routers: dict[tuple[Layer, str], list[_Router]] = defaultdict(list)
         self.needs_enabling = _needs_enable_label(project)
+        """Traefik uses only the containers that have the label ``traefik.enable``"""
         self.points: dict[str, EntryPoint] = {}
+        """Traefik's entry points, by name"""
         self.middlewares: dict[str, dict[str, Any]] = {}
         self.middleware_places: dict[tuple[str, str], str] = {}
+        """the ``FILE:LINE`` of the middlewares' labels"""
         for container in project.services:
             self.points.update(_published_entry_points(container))
             self._add_middlewares(container)
@@ -122,15 +130,18 @@ class _Labels:
     def _pools_of_service(
         self, layer: Layer, name: str, servers: list[_Server], redact: Callable[[str], str]
     ) -> Iterator[Pool]:
-        """Yield the pool of one service, by converting its labels to a configuration file's structure and reading that.
+        """Yield the pool (the backends) of the Traefik service ``name``. ``servers`` are its containers.
 
-        Then add what only labels can cause: servers that Traefik ignores, and servers whose port is unknown.
+        The labels are converted to the structure of a configuration file, so that the reader of such files can be used.
+        Its pool then gets what only labels can cause: the reason why Traefik ignores a server, and a note if ports are
+        unknown. ``redact`` masks secrets in a text.
         """
         router_places, why_ignored = self._routers_to(layer, name)
         if len({server.options for server in servers}) > 1:
             why_ignored = "Traefik ignores the service, because its labels differ between containers"
         first_place = servers[0].where
         servers_with_port = [server for server in servers if server.has_port]
+        # the reason why the pool may have more servers than are listed; empty if it is complete
         open_ended = ""
         if len(servers_with_port) < len(servers):
             open_ended = f"{first_place}: only the image sets the port of the service"
@@ -141,6 +152,7 @@ class _Labels:
             "middlewares": self.middlewares,
             "routers": {router: self._router(layer, router, name) for router in router_places},
         }
+        # the FILE:LINE of each label, for the reader's evidence. Of servers with one address, the first wins
         places = dict(self.middleware_places)
         places |= {("routers", router): where for router, where in router_places.items()}
         places |= {("servers", server.address): server.where for server in reversed(servers)}
@@ -149,6 +161,7 @@ class _Labels:
             return places.get((group, word), first_place)
 
         for pool in traefik.pools(section, layer, self.points, locate, redact):
+            # if no server has a port, the pool ends up without servers
             pool_servers = tuple(
                 replace(pool_server, unused=why_ignored or server.unused)
                 for pool_server, server in zip(pool.servers, servers_with_port, strict=False)
@@ -165,14 +178,16 @@ class _Labels:
         return {"service": service, "rule": options.get("rule", ""), **lists, **tls}
 
     def _routers_to(self, layer: Layer, service: str) -> tuple[dict[str, str], str]:
-        """Return the line of each working router of a service by its name, and an empty text.
+        """Return the ``FILE:LINE`` of a service's routers by name, and the reason why Traefik ignores the service.
 
-        If Traefik ignores all routers of the service, return those instead, with the reason.
+        If any router works, only the working ones are returned, and the reason is empty. Otherwise the ignored routers
+        are returned, with the reason for the last of them.
         """
         working = {}
         ignored = {}
         why_ignored = ""
         for (router_layer, name), definitions in self.routers.items():
+            # a router has one definition for each container that has its labels
             if router_layer is not layer or all(service not in router.services for router in definitions):
                 continue
             first = definitions[0]
@@ -218,10 +233,15 @@ class _Labels:
     def _add_layer(
         self, container: compose_file.Service, layer: Layer, definitions: _Definitions, why_unused: str
     ) -> None:
-        """Record a container's services and routers of one layer. Where it has none, Traefik makes a default one."""
+        """Record a container's services and routers of one layer. Where it has none, Traefik makes a default one.
+
+        The layer is HTTP or TCP. ``definitions`` has the options from the labels, by layer and group, and then by name.
+        ``why_unused`` is the reason why Traefik ignores the container, or empty.
+        """
         default_name = f"{container.name}-{layer}"
 
         def place_of(group: str, name: str) -> str:
+            # the FILE:LINE of its label. A default has no label of its own, so any label of Traefik stands for it
             return self._label_place(container.name, "traefik." if name == default_name else f"{group}.{name}.")
 
         services = definitions.get((layer, "services")) or {default_name: {}}
@@ -230,6 +250,7 @@ class _Labels:
         routers = definitions.get((layer, "routers")) or {default_name: {}}
         for name, options in routers.items():
             named_service, _, _provider = options.get("service", "").partition("@")
+            # a router that names no service goes to those of its container
             targets = (named_service,) if named_service else tuple(services)
             self.routers[layer, name].append(_Router(place_of("routers", name), frozenset(options.items()), targets))
 

@@ -103,7 +103,11 @@ def numbered_problems(report: Report) -> dict[int, Problem]:
 
 
 def findings_of(report: Report, problems: Mapping[int, Problem]) -> Findings:
-    """Return a card for each numbered problem, and the choices of the filters."""
+    """Return the findings section of the HTML report: a card for each of ``problems``, which are keyed by number.
+
+    The section also has the values by which the reader can filter the cards: the severities, the nodes and the checks
+    that occur in any finding.
+    """
     builder = _CardBuilder(report)
     cards = tuple(builder.card(number, problem) for number, problem in problems.items())
     affected_nodes = set(distinct_nodes(report.findings))
@@ -129,9 +133,10 @@ class _CardBuilder:
         self._overview = report.overview
 
     def card(self, number: int, problem: Problem) -> Card:
-        """Return the card of a problem.
+        """Return the card that shows a problem in the HTML report.
 
-        A single root finding shows its evidence as rows of a table. Several are listed as cases, each with its own.
+        The roots are the problem's own findings, without those that they explain. A single root shows its evidence as
+        rows of a table. Several are listed as cases, each with its own evidence.
         """
         is_single = len(problem.roots) == 1
         evidence_rows = distinct_evidence(problem.roots) if is_single else ()
@@ -156,8 +161,11 @@ class _CardBuilder:
             repairs=problem.repairs,
             rows=evidence_rows[:_MAX_ROWS],
             more_rows=evidence_rows[_MAX_ROWS:],
+            # the rows of evidence of these nodes are highlighted
             concerned=frozenset(map(one_line, nodes)),
+            # the findings that this problem explains
             groups=self._related_groups(problem),
+            # how many of those are only repaired after this problem, and need not follow from it
             separate=sum(related.only_waits for related in problem.explained),
             is_note=problem.is_note,
         )
@@ -191,8 +199,10 @@ def _since_text(problem: Problem, overview: Overview, now: float) -> str:
 
     The time is that of the earliest log line in its evidence, or else the last contact with a node that is down.
     """
+    # the roots are the problem's own findings, without those that they explain
     entries = chain.from_iterable(root.finding.evidence for root in problem.roots)
     evidence_places = {(entry.source, entry.where) for entry in entries}
+    # a moment is an event on a node, and only one from a log has a count of lines
     logged_moments = [moment for moment in overview.moments if moment.count]
     start_times = [
         moment.at

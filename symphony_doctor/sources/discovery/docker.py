@@ -91,7 +91,11 @@ class _Inspected(Struct, rename="pascal"):
 
     @property
     def pod(self) -> Pod:
-        """Return the state of the container as a ``Pod``, so that the checks for Kubernetes apply to it too."""
+        """Return the state of the container as a ``Pod``, so that the checks for Kubernetes apply to it too.
+
+        ``waiting`` is Docker's status if the container is neither running nor stopped on purpose. What only Kubernetes
+        has, such as a namespace or Services, is empty or missing.
+        """
         state = self.state
         is_stopped_on_purpose = state.status == "exited" and state.exit_code in _STOP_STATUSES and not state.oom_killed
         is_state_expected = state.status in _RUNNING or is_stopped_on_purpose
@@ -207,7 +211,10 @@ class Docker(Struct, frozen=True):
         return Path(text) if text.startswith("/") else "docker volume inspect returned no mountpoint"
 
     def compose_files(self, project: str) -> tuple[tuple[str, tuple[str, ...]], ...] | str:
-        """Return the projects that have containers, each with its Compose files, or an error message."""
+        """Return the projects that have containers, each with its Compose files, or an error message.
+
+        An empty ``project`` selects all projects. Docker records a project's files in a label of each container.
+        """
         label = "com.docker.compose.project"
         label_filter = f"{label}={project}" if project else label
         row_format = f'{{{{.Label "{label}"}}}}\t{{{{.Label "{label}.config_files"}}}}'
@@ -257,7 +264,11 @@ class Docker(Struct, frozen=True):
         )
 
     def volumes(self, name: str) -> DockerVolumes:
-        """Return the mounts, image and user of a container; all empty if it cannot be inspected."""
+        """Return what is needed to change a container's files from outside; all empty if it cannot be inspected.
+
+        That is its mounts, its image and its user. ``outside`` has the path on this machine of each bind mount that
+        cannot be changed from inside.
+        """
         inspected = self._inspect(name)
         if isinstance(inspected, str):
             return DockerVolumes()
@@ -309,9 +320,11 @@ class Docker(Struct, frozen=True):
         container. If the service has no container, the description stays as it is.
         """
         name = self.name_of_service(described.project, described.service)
+        # anything but a name is the reason why no container was found
         if not isinstance(name, str):
             return described
         inspected = self._inspect(name)
+        # a text is Docker's error message
         if isinstance(inspected, str):
             return described
         actual = inspected.container
@@ -320,6 +333,7 @@ class Docker(Struct, frozen=True):
             working_directory=actual.working_directory,
             is_unprivileged=actual.is_unprivileged,
             likely_user=actual.likely_user,
+            # the log is read from the output of this container
             output_of=inspected.pod.name,
         )
         if inspected.state.status != "running":

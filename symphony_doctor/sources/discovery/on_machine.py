@@ -27,14 +27,17 @@ class MachineSearch:
         self._machine = machine
         self.result = Search(machine.root)
         self.denied: list[Path] = []
+        """directories that may have a configuration, and that this user cannot read"""
         self._denied_guesses: list[Path] = []
         """unreadable directories that no unit names"""
         self.blank: list[Path] = []
+        """directories in which a unit would look, but which have no configuration"""
         self._search_units()
         self._search_processes()
         common_directories = [(machine.at(directory), "common directory") for directory in USUAL_DIRECTORIES]
         self._search_directories([*common_directories, *hints])
-        # such a guess counts only as a last resort, because it can be the data directory of a node that was found
+        # an unreadable directory that no unit names is a last resort: it can be the data directory of a node that was
+        # found
         if not self.result.found and not self.denied:
             self.denied = self._denied_guesses[:1]
 
@@ -52,13 +55,17 @@ class MachineSearch:
     def _search_units(self) -> None:
         """Add the node of each systemd unit of Symphony: the first of the unit's directories that has a configuration.
 
-        For a service without one, record its directories as ``denied`` if they cannot be read, else as ``blank``.
+        If a service has no such directory, there are two cases. If this user cannot read a directory, the configuration
+        may be there: record it in ``denied``. Otherwise the configuration is really absent: record the directories in
+        ``blank``, and try to infer the node's directory after all other nodes are known.
         """
         machine = self._machine
+        # the notes tell the user where the doctor has searched
         self.result.note("systemd units with symphony in their name or program")
         unconfigured_units = []
         for unit in machine.remembered(units):
             self.result.note(f"directories in {unit.path}")
+            # each place is a directory, with the reason to look there
             places = [
                 (machine.at(directory), f"{setting} of {unit.path.name}") for directory, setting in unit.directories
             ]
@@ -87,14 +94,17 @@ class MachineSearch:
         """
         machine = self._machine
         services = [other for other in machine.remembered(units) if not other.is_job]
+        # a disabled unit suggests a former node only if other units on this host are enabled
         is_retired = unit.is_masked or (not unit.is_enabled and any(other.is_enabled for other in services))
         if is_retired or not is_server(unit.program) or not unit.working_directory:
             return
         working_directory = machine.at(unit.working_directory)
+        # the data in a working directory of several units can belong to another of them
         is_shared = sum(other.working_directory == unit.working_directory for other in services) > 1
         if is_shared or not has_data(working_directory, machine.files):
             return  # no data shows that this unit is a node
         node_directories = [found.node.directory for found in self.result.found]
+        # for a node in /opt/node1 and the working directory /data/node2, try /opt/node2
         for neighbor in node_directories:
             directory = neighbor.parent / working_directory.name
             if directory not in node_directories and self._is_directory(directory):
@@ -108,6 +118,7 @@ class MachineSearch:
         A process in a container is only noted, because its paths are not those of this machine.
         """
         machine = self._machine
+        # the notes tell the user where the doctor has searched
         self.result.note("running symphony processes")
         for process in machine.processes():
             if not process.program.lower().startswith("symphony"):
@@ -121,7 +132,8 @@ class MachineSearch:
             title += f" ({Path(process.words[0]).name})"
             places = [(machine.at(directory), f"{source} of {title}") for directory, source in directories_of(process)]
             if not self._add_first_configured(places):
-                self._denied_guesses += self._likeliest_denied([directory for directory, _ in places], None)
+                # the configuration may be in a directory that this user cannot read
+                self._denied_guesses += self._likeliest_denied([directory for directory, _ in places], working=None)
 
     def _is_in_container(self, process: Process) -> bool:
         """Tell whether a process sees its configuration at a path that means another directory on this machine."""

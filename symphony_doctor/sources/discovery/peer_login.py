@@ -32,6 +32,7 @@ async def with_configured_login(
     """
     if peer.user is not None and peer.port is not None:
         return peer
+    # ssh reports a user and a port for every host: the local user and 22 if ssh_config sets none
     named_settings, peer_settings = await asyncio.gather(
         _settings(named, environment, seconds), _settings(peer, environment, seconds)
     )

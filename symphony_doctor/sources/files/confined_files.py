@@ -80,10 +80,11 @@ class ConfinedFiles(LocalFiles):
     def list_directory(self, path: Path | str, limit: int) -> Evidence[tuple[str, ...]]:
         """Return the sorted names in a directory, refusing one with more than ``limit`` entries.
 
-        A directory outside the node's, such as a store on another disk, becomes confined too: from here on, untrusted
-        links in it are not followed.
+        In a confined directory, such as the node's, untrusted symbolic links are not followed. A listed directory
+        outside those, such as a store on another disk, becomes confined too.
         """
         where = str(path)
+        # the fast way, for a path without links
         opened = self._open_without_links(path)
         if opened is not None:
             handle, _ = opened
@@ -92,6 +93,7 @@ class ConfinedFiles(LocalFiles):
             finally:
                 os.close(handle)
         try:
+            # this raises if the path leads through an untrusted link
             with self._inspect(path) as (descriptor_path, real, mode):
                 is_already_confined = self._confining_directory(path) is not None and self._is_confined(real)
                 if stat.S_ISDIR(mode) and not is_already_confined:
@@ -117,9 +119,10 @@ class ConfinedFiles(LocalFiles):
         return any(_within(real, directory) for directory in self._confined.values())
 
     def _open_without_links(self, folder: Path | str) -> tuple[int, str] | None:
-        """Open a folder in a confined directory, if no link leads to it from there. Otherwise return ``None``.
+        """Open a folder, and return its descriptor and its real path with a trailing slash.
 
-        Return its descriptor, and its real path with a trailing slash.
+        The folder must be in a confined directory, which is one whose symbolic links are restricted. Return ``None`` if
+        it is not, if the way from that directory to the folder contains a link, or if the folder cannot be opened.
         """
         absolute = _absolute(folder)
         try:
@@ -127,6 +130,7 @@ class ConfinedFiles(LocalFiles):
         except (OSError, ValueError):
             return None
         real = _real_path(handle)
+        # each confined directory has its path as written, and with links resolved
         for directory, real_directory in self._confined.items():
             # without a link on the way, the rest of the path is the same in both forms
             if _within(absolute, directory) and real == real_directory + absolute[len(directory) :]:
@@ -140,15 +144,19 @@ class ConfinedFiles(LocalFiles):
 
         The first path leads to the same file even if ``path`` is replaced. Raises ``OSError``, also if an untrusted
         link leads out of the confined directories.
+
+        A confined directory is one, such as that of a node, whose symbolic links must not lead root to arbitrary files.
         """
         handle = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:
             real = _real_path(handle)
             directory = self._confining_directory(path)
-            # a link from one confined directory into another is allowed
+            # The path is written inside a confined directory, but really lies outside all of them. A link from one
+            # confined directory into another is allowed
             if directory is not None and not self._is_confined(real):
                 absolute = os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118
-                # the comparison also detects a link that was swapped since the opening
+                # Resolve the path again, following only links that are safe for root. Another result means an untrusted
+                # link, or one that was swapped since the opening
                 if trusted_target(absolute, directory, local_entry) != real:
                     raise files.link_error(path, real)
             yield f"{_DESCRIPTORS}/{handle}", real, os.fstat(handle).st_mode

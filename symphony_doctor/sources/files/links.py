@@ -51,9 +51,11 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
     owner = entry_at(home)
     resolved = "/"
     remaining_parts = path.split("/")
+    # the users who can change a link on the way: the owner of each link, and of its directory
     link_writers = {_ROOT}
     link_count = 0
     while remaining_parts:
+        # resolve one component at a time, as the kernel does. A link is replaced by the components of its target
         part = remaining_parts.pop(0)
         child = posixpath.normpath(posixpath.join(resolved, part))
         folder = entry_at(resolved)
@@ -65,6 +67,7 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
             continue
         link_writers |= {folder.user, entry.user}
         link_count += 1
+        # a shared folder is one whose entries users other than its owner can replace
         can_others_change = _is_shared(folder) or not link_writers <= {_ROOT, owner.user}
         if can_others_change or link_count > _MAX_LINKS:
             return None
@@ -73,6 +76,7 @@ def trusted_target(path: str, home: str, entry_at: Callable[[str], Entry | None]
         remaining_parts = [*entry.target.split("/"), *remaining_parts]
     if link_writers == {_ROOT}:
         return resolved
+    # the node's owner controls a link, so that user must be able to read the target without root
     return resolved if owner is not None and _is_open_to(owner, resolved, home, entry_at) else None
 
 
@@ -90,9 +94,11 @@ def _is_open_to(owner: Entry, real: str, home: str, entry_at: Callable[[str], En
     target = entry_at(real)
     if target is None or not _permits(target, owner, _READ):
         return False
+    # a directory must belong to the owner; permission to read it is not enough
     if stat.S_ISDIR(target.mode) and target.user != owner.user:
         return False
     parent = posixpath.dirname(real)
+    # climb until ``parent`` is ``home`` or one of its ancestors
     while not f"{home}/".startswith(f"{parent.rstrip('/')}/"):
         if not _permits(entry_at(parent), owner, _SEARCH):
             return False

@@ -55,6 +55,7 @@ def unpack(packed: IO[bytes], packing: str, size: int) -> Generator[bytes]:
                 yield block
                 block = file.read(size)
     except Exception as error:  # each library has errors of its own, without a common base
+        # ENOTSUP is the code of the doctor's own refusal, which must not be reported as damage
         if isinstance(error, OSError) and error.errno == errno.ENOTSUP:
             raise
         raise EOFError from error

@@ -52,6 +52,7 @@ class PartialRead(ABC):
         without setting ``is_complete``.
         """
         previous = self._reading
+        # each thread has such a record: ``item`` is its file, and ``since`` is set while it waits for that file
         current = Reading()
         self._reading = current
         self.is_complete = False
@@ -59,6 +60,7 @@ class PartialRead(ABC):
             self._leave_out(previous.item)
         try:
             self._read(current)
+            # raises RelievedError if this thread was replaced or stopped meanwhile
             self._check(current)
         except RelievedError:
             return
@@ -95,11 +97,14 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
     """Read one part of a node's files to the end. Whenever a file hangs, start another reader that skips it.
 
     Raises ``TimeoutError`` or ``UnreachedError``; the part then keeps its results so far.
+
+    A thread that hangs in the file system cannot be stopped, so the earlier readers remain until the end.
     """
 
     def start_reader() -> asyncio.Task[None]:
         return asyncio.create_task(part.files.settle(part.read, deadline))
 
+    # a single file may take only this share of the remaining time
     max_seconds_per_file = deadline.remaining * PATIENCE
     readers = {start_reader()}
     try:
@@ -109,11 +114,13 @@ async def settle(part: PartialRead, deadline: Deadline) -> None:
             )
             await asyncio.gather(*finished)  # raises the error of a reader that has failed
             if finished and part.is_complete:
+                # only a deadline that can be extended has a bound
                 is_timeout_flexible = deadline.bound != 0
                 if readers and is_timeout_flexible:
                     # a file that was skipped may only be slow, so its reader gets some more time
                     await asyncio.wait(readers, timeout=deadline.remaining / 2)
                 return
+            # ``waits`` is how long the newest reader has been waiting for its current file
             if part.waits > max_seconds_per_file or not readers:
                 readers.add(start_reader())
     except BaseException:
@@ -139,6 +146,7 @@ def partly(what: str, read: int, total: int, over: Missing | None, seconds: floa
         )
     if over.state is State.INTERRUPTED:
         return replace(over, reason=Reason.PARTLY_READ, detail=f"{what} were read before the interrupt")
+    # a longer timeout cannot be recommended, so keep the failure and only add how much was read
     if over.state is not State.TIMED_OUT or not seconds:
         return replace(over, part=what)
     timeout = _recommended_timeout(read, total, seconds)

@@ -72,7 +72,11 @@ class DoctorClient(Client):
     """
 
     def __init__(self, *, is_for_diagnosis: bool = False, max_received_bytes: float = math.inf) -> None:
-        """Make a client without a connection. It aborts the connection after ``max_received_bytes``."""
+        """Make a client without a connection. It aborts the connection after ``max_received_bytes``.
+
+        A client that ``is_for_diagnosis`` sends only small requests with short deadlines. So it ignores the account's
+        payload limit, and does not fail the waiting requests when the connection closes.
+        """
         # the constructor of nats-py already assigns ``_transport``, which needs these
         self._max_received_bytes = max_received_bytes
         self._transports: list[DoctorTransport] = []

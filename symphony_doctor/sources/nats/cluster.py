@@ -96,7 +96,12 @@ class Inquiry:
         seconds: float,
         on_answers: AnswersCallback,
     ) -> None:
-        """Prepare a query as the user of ``credentials``. Nothing is sent before ``run``."""
+        """Prepare the query of a cluster's servers, as the user of ``credentials``. Nothing is sent before ``run``.
+
+        ``finder`` provides the servers to connect to. ``reading`` has the options and the shared state of this sample.
+        ``seconds`` is the timeout. ``on_answers`` is called with a server's first responses, before its query has
+        ended.
+        """
         self._tasks = TaskGroup()
         self._session = reading.session or Session()
         self._credentials = credentials
@@ -115,7 +120,9 @@ class Inquiry:
         self._has_many_accounts: bool | None = None
         """``None`` until a server has responded"""
         self._greeted_ids: set[str] = set()
+        """the IDs of the servers whose greeting has arrived"""
         self._advertised_urls: set[str] = set()
+        """the client addresses that the greetings have advertised"""
 
     async def run(self) -> list[Observation]:
         """Return the answers. Only the connections of the reading's session stay open."""
@@ -125,8 +132,13 @@ class Inquiry:
     async def _ask_all(self) -> list[Observation]:
         """Query the servers and their resolvers. Return the account JWTs, followed by the answers of each server.
 
-        The broadcasts begin while slow servers are still being queried, and are repeated for those afterwards.
+        The servers are queried on their own connections, and the others through routes. Two broadcasts ask for the
+        accounts in each resolver and for the clients of each account. They begin while slow servers are still being
+        queried, and are repeated for those afterwards. The argument of a broadcast is the set of servers that it does
+        not wait for.
         """
+        # do(label, activity, seconds, work, fallback) runs work with a progress display; after an interrupt, it returns
+        # the result of the fallback
         do = self._reading.control.do
         seconds = self._displayed_seconds
         direct_queries = self._tasks.begin("connect", self._connect_all())
@@ -135,16 +147,20 @@ class Inquiry:
             self._tasks.begin(("further", server_id), self._query_through_route(server_id, relay))
             for server_id, relay in self._relays().items()
         ]
+        # first round of broadcasts, to the servers that have responded so far
         early_ids = answering(self._early_answers)
         # with many accounts, the resolvers are asked last: the streams show which accounts to look up
         postponed_ids = early_ids if self._has_many_accounts else frozenset[str]()
         accounts, clients = await asyncio.gather(self._list_resolver_accounts(postponed_ids), self._count_clients())
 
+        # let the queries of the slow servers finish
         logins = await direct_queries
         if relayed_queries:
             wait_for_relayed = partial(asyncio.gather, *relayed_queries)
             await do("other servers", "connecting through known servers", seconds, wait_for_relayed, lambda _: [])
 
+        # If the accounts could be looked up one by one, every resolver has them, and no listing is needed. Otherwise
+        # the postponed request for all JWTs (the pack) begins
         common_jwts = await do("resolvers", "looking up accounts", seconds, self._common_jwts, lambda _: None)
         if common_jwts is not None:
             common_accounts = Seen(frozenset(common_jwts), _LOOKUPS, read_at=time.time())
@@ -162,6 +178,7 @@ class Inquiry:
         for server_id, answers in self._answers.items():
             self._answers[server_id] = answers.with_clients(clients.get(server_id))
 
+        # complete the answers with what depends on the lists of accounts and on their JWTs
         await do("resolvers", "checking expired accounts", 1.0, partial(self._add_unresolved, accounts), lambda _: None)
         await do("resolvers", "checking deleted accounts", 1.0, partial(self._add_deleted, accounts), lambda _: None)
         pack = await self._account_jwts(common_jwts, accounts, logins)
@@ -173,8 +190,9 @@ class Inquiry:
     ) -> ResolverPack:
         """Return the JWTs of all accounts, or the reason why they are unknown.
 
-        They are the ``common_jwts`` if those were looked up. Otherwise they come from the pack of one resolver,
-        completed with the ``accounts`` that only other resolvers list.
+        ``common_jwts`` are JWTs that were already looked up one by one; if given, they are the result. Otherwise the
+        result is the pack, in which one resolver sends all its JWTs, completed with the ``accounts`` that only other
+        resolvers list. ``logins`` provide the reason if no server has responded.
         """
         if common_jwts is not None:
             tokens = tuple(jwt.token for jwt in common_jwts.values() if isinstance(jwt.token, Token))
@@ -184,6 +202,7 @@ class Inquiry:
             # the request begins with the first response, so no server has responded
             first_failure = next((login.connection for login in logins if isinstance(login.connection, Missing)), None)
             return ResolverPack(first_failure or Missing.of(Reason.NOT_GIVEN, detail="server that responds"))
+        # await the pack with a progress display. After an interrupt, ``ResolverPack`` wraps the reason instead
         pack = await self._reading.control.do(
             "resolvers", "reading account JWTs", self._displayed_seconds, lambda: pack_task, ResolverPack
         )
@@ -228,6 +247,8 @@ class Inquiry:
 
         Return ``None`` for a cluster with few accounts, if no connection reaches all servers, or if the resolvers
         differ.
+
+        This spares each resolver the costly listing of all its accounts.
         """
         server_ids = answering(self._early_answers)
         connections_to_all = [
@@ -243,6 +264,8 @@ class Inquiry:
                 reported_accounts.update(answers.jetstream.value.accounts)
         seconds = reply_seconds(self._extended_seconds)
         survey = ResolverSurvey(connections_to_all[0], len(server_ids), self._reading, seconds)
+        # the survey takes the JWTs from the disks or looks them up, and compares their digest with that of the
+        # resolvers
         return await survey.common_jwts(reported_accounts, self._accounts_on_every_disk(server_ids))
 
     def _accounts_on_every_disk(self, server_ids: Collection[str]) -> Collection[str]:
@@ -283,6 +306,7 @@ class Inquiry:
             unresolved = {stream.account for stream in jetstream.streams} - resolved_accounts - fetched_accounts
             if not unresolved:
                 continue
+            # the server still has these JWTs in memory
             tokens = await claims_in_use(self._connections[0], server_id, unresolved, self._reading, deadline)
             fetched_accounts |= {token.subject for token in tokens}
             with_tokens = replace(answers.jetstream, value=replace(jetstream, unresolved=tokens))
@@ -293,13 +317,17 @@ class Inquiry:
 
         Each account costs a request, so a server is asked only about suspects: accounts that its own resolver lacks,
         and accounts of which it has no stream although one should have a replica on every server.
+
+        ``accounts`` has the accounts that each resolver lists, by server id.
         """
         resolved_accounts = _in_any_resolver(accounts)
+        # only a complete report shows that a server has no stream of an account
         streams_by_server = {
             server_id: answers.jetstream.value.streams
             for server_id, answers in self._answers.items()
             if isinstance(answers.jetstream, Seen) and answers.jetstream.lacking is None
         }
+        # the accounts with a stream that has at least as many replicas as there are such servers
         expected_everywhere = set[str]()
         for streams in streams_by_server.values():
             expected_everywhere.update(
@@ -325,9 +353,11 @@ class Inquiry:
         return next(direct_connections, self._connections[0])
 
     async def _add_key_owners(self, pack: ResolverPack) -> None:
-        """Add to the answers of each server whether the doctors that own temporary signing keys are connected to it.
+        """Record for each server whether the doctors that have added temporary signing keys are connected to it.
 
-        Such a doctor is a client of the system account. Nothing is requested if no account has a temporary key.
+        A running doctor can add such a key to an account's JWT, and is then a client of the system account. The result
+        shows whether a key is still in use or was left behind. Nothing is requested if no JWT in ``pack`` has such a
+        key.
         """
         all_tokens = pack.tokens.value if isinstance(pack.tokens, Seen) else ()
         tokens_with_keys = [token for token in all_tokens if token.temporary_keys]
@@ -341,6 +371,8 @@ class Inquiry:
             if not isinstance(varz, Seen):
                 return
             system_account = varz.value.system_account or ""
+            # CONNZ lists the server's clients of the account ``acc``. It is not recorded, because it contains their
+            # JWTs
             system_clients = await self._connection_to(server_id).ask(
                 server_id, "CONNZ", Connz, lambda connz: connz, deadline, is_recorded=False, acc=system_account
             )
@@ -350,10 +382,10 @@ class Inquiry:
         await asyncio.gather(*map(add_to_server, self._answers))
 
     async def _add_effects(self, pack: ResolverPack) -> None:
-        """Add to the answers of each server the imports that it has in effect, and the stream subjects that it has not.
+        """Record for each server which imports it has in effect, and for which stream subjects it lacks a subscription.
 
-        Only a few accounts are sampled, preferably those with clients. If the command names an account, only that one
-        is.
+        A server does not pass a message on such a subject to the stream. Each account costs requests, so only a few are
+        sampled, preferably the busy ones, which have clients. If the command names an account, only that one is.
         """
         tokens = pack.tokens.value if isinstance(pack.tokens, Seen) else ()
         deadline = self._reading.pacer.deadline(self._seconds)
@@ -366,6 +398,8 @@ class Inquiry:
                 led_streams[server_id] = _led_streams(answers.server.value, answers.jetstream.value)
                 busy_accounts.update(account for account, _ in answers.server.value.account_connections or ())
 
+        # the command can name an account by its key or its name. ``or None`` keeps a JWT without a name from matching
+        # when no account is named
         selected_tokens = tuple(
             token for token in tokens if self._reading.account in {token.subject, token.name or None}
         )
@@ -378,6 +412,7 @@ class Inquiry:
         async def add_to_server(server_id: str) -> None:
             """Request one server's imports and subscriptions, and store the results in its answers."""
             varz, jsz = reports[server_id]
+            # the responses are used as they are, and are not recorded
             ask_server = partial(
                 self._connection_to(server_id).ask,
                 server_id,
@@ -414,7 +449,11 @@ class Inquiry:
         return await asyncio.gather(*logins)
 
     async def _connect_and_query(self, greeted: ServerAnswers) -> _Login:
-        """Log in at an address, query its server, and store the answers. Return the connection or the failure."""
+        """Log in at an address, query its server, and store the answers. Return the connection or the failure.
+
+        ``greeted`` is the result of an earlier connection without a login: the address, its greeting and its
+        certificates.
+        """
         deadline = self._reading.pacer.deadline(self._seconds)
         if isinstance(greeted.greeting, Missing):
             return self._failed_login(greeted, greeted.greeting)
@@ -432,16 +471,23 @@ class Inquiry:
             actual_greeting = Seen(connection.greeting, greeted.address, read_at=time.time())
             greeted = replace(greeted, greeting=actual_greeting, certificates=())
             self._greeted_ids.add(connection.server_id)
+        # the connection passes its responses to this sample's recorder
         connection.record = self._reading.record
         self._connections.append(connection)
         await self._query_directly(connection, greeted, deadline)
         return _Login(greeted, connection)
 
     async def _query_directly(self, connection: Connection, greeted: ServerAnswers, deadline: Deadline) -> None:
-        """Query the connected server, and store its answers. If its query has already begun, await that one."""
+        """Query the server of ``connection``, and store its answers. ``greeted`` has its greeting and its address.
+
+        Another connection may have begun to query this server over a route. Then that query is awaited instead, and is
+        repeated on this connection only if it fails.
+        """
         server_id = connection.server_id
 
         def on_early_answers(answers: ServerAnswers) -> None:
+            # VARZ and ROUTEZ arrive before the rest. VARZ shows whether the accounts are few enough to request all
+            # their JWTs at once
             self._begin_pack_if_few_accounts(connection, deadline)
             self._record_early_answers(
                 server_id, replace(answers, address=greeted.address, directory=greeted.directory)
@@ -514,6 +560,7 @@ class Inquiry:
         if connection.names is not None:
             # this user can address a server only by its name
             connection.names[server_id] = relay.remote_name
+        # this awaits the running query instead, if another connection has begun one
         answers = await self._query_once(
             connection, server_id, deadline, partial(self._record_early_answers, server_id)
         )
@@ -522,10 +569,11 @@ class Inquiry:
         self._answers.setdefault(server_id, replace(answers, routed_as=relay.remote_name))
 
     async def _find_refusal(self, server_id: str, deadline: Deadline) -> ServerAnswers | None:
-        """Search the advertised client addresses for a server, and return its greeting and refusal if the login fails.
+        """Find out whether a server that does not respond through a route refuses the doctor's login.
 
-        Return ``None`` if it accepts the login, or is not found in time. Only credentials that sign a nonce are tried,
-        because a password would be disclosed to an unknown server.
+        Search the advertised client addresses for its greeting, and log in there. Return the greeting and the refusal
+        if that fails. Return ``None`` if the server accepts the login, or is not found in time. Only credentials that
+        sign a nonce are tried, because a password would be disclosed to an unknown server.
         """
         if not self._credentials.signs:
             return None
@@ -542,7 +590,7 @@ class Inquiry:
                             return None
                     except RefusedError as refused:
                         return ServerAnswers(
-                            "", greeting=Seen(greeting, address, read_at=time.time()), server=refused.missing
+                            address="", greeting=Seen(greeting, address, read_at=time.time()), server=refused.missing
                         )
         except TimeoutError:
             pass
@@ -568,8 +616,9 @@ def _combine_with_greetings(
 ) -> list[ServerAnswers]:
     """Return one answer for each address, followed by one for each server that was reached only through a route.
 
-    That of an address has its greeting and the responses of its server, or else the failure of the login in place of
-    each response. ``why_unlisted`` stands for the accounts of a server that has not listed its resolver.
+    The answer of an address joins what was seen there before the login (``greeted``) with the responses of its server
+    and the ``accounts`` in its resolver. If the login has failed, that failure stands for every response.
+    ``why_unlisted`` is the reason that stands for the accounts of a server that has not listed them.
     """
     combined: list[ServerAnswers] = []
     without_address = dict(answers_by_id)

@@ -64,6 +64,7 @@ class Tls(Struct, frozen=True):
         local_files: list[Path] = []
         for block in tls_blocks:
             local_files += [Path(path) for path in (block.certificate, block.authorities) if path]
+        # the PEM contents of the certificates that this command has read on other hosts and in pods
         remote_contents = tuple(sorted(set(remote_certificates().values())))
         trusting_nodes = replace(self, of_nodes=tuple(local_files), of_remote_nodes=remote_contents)
         block_with_key = next((block for block in tls_blocks if block.key), None)
@@ -72,6 +73,7 @@ class Tls(Struct, frozen=True):
         # routes use the same certificate as their client certificate
         as_node = replace(trusting_nodes, certificate=Path(block_with_key.certificate), key=Path(block_with_key.key))
         try:
+            # called only to see whether OpenSSL can load the certificate and the key
             as_node.context()
         except InputError:
             return trusting_nodes
@@ -106,7 +108,7 @@ def _cached_context(tls: Tls, _modification_times: tuple[int, ...], *, checks_na
     except (OSError, ValueError):
         raise InputError(f"{tls.authority} contains no CA certificate in PEM format") from None
     context.check_hostname = checks_name
-    # a CA file that the user has given is the only one to be trusted
+    # also trust the certificates of the nodes, unless the user has given a CA file, which is then the only one
     if tls.authority is None:
         local_files = [read_text(path, _LIMIT) for path in tls.of_nodes]
         local_contents = [file.value for file in local_files if isinstance(file, Seen)]
@@ -115,6 +117,7 @@ def _cached_context(tls: Tls, _modification_times: tuple[int, ...], *, checks_na
                 context.load_verify_locations(cadata=certificates.decode("ascii", "ignore"))
     if tls.certificate is not None:
         try:
+            # the empty password keeps OpenSSL from prompting for that of an encrypted key
             context.load_cert_chain(tls.certificate, tls.key, password="")
         except (OSError, ValueError) as error:
             raise InputError(_why_unusable(tls.certificate, tls.key, error)) from None
@@ -161,7 +164,10 @@ class Credentials(Struct, frozen=True):
 
 
 def checked_tls(authority: Path | None, certificate: Path | None, key: Path | None, option: str) -> Tls:
-    """Validate the TLS files. Raises ``InputError``, which names ``option`` or the file."""
+    """Return the TLS settings for a CA file (``authority``), a client certificate and its key. Each is optional.
+
+    Raises ``InputError`` if a file cannot be read or loaded. The message names the command-line ``option`` or the file.
+    """
     given_paths = [path for path in (authority, certificate, key) if path is not None]
     for path in given_paths:
         content = read_file(path, _LIMIT)

@@ -255,6 +255,7 @@ def _consumer(account: str, stream: _ConsumerStream, detail: _ConsumerDetail, gr
         stream=stream.name,
         name=detail.name,
         leader=group.leader,
+        # the messages that are not delivered yet
         waiting=counted(detail.num_pending),
         unacknowledged=counted(detail.num_ack_pending),
         limit=max(0, config.max_ack_pending) if needs_acks else 0,
@@ -262,10 +263,13 @@ def _consumer(account: str, stream: _ConsumerStream, detail: _ConsumerDetail, gr
         has_client=detail.push_bound or detail.num_waiting > 0,
         is_paused=detail.paused,
         active_at=max((time.timestamp() for time in activity_times if time is not None), default=0.0),
+        # a priority policy can hold messages back
         has_conditions=config.priority_policy not in {"", "none"},
+        # the servers whose replicas do not respond to the leader
         unheard=tuple(_unreachable_replicas(detail)),
         repeated=_min_redeliveries(detail.ack_floor, detail.delivered) if detail.num_ack_pending else 0,
         is_durable=outlasts_client(config.durable_name, config.ack_policy, config.inactive_threshold),
+        # the server keeps it for at least an hour without a client
         is_kept=config.inactive_threshold >= LASTING_THRESHOLD,
         has_durable_name=bool(config.durable_name),
         is_in_memory=config.mem_storage,
@@ -320,18 +324,25 @@ class JszPages:
     def __init__(
         self, read_config: StreamConfigReader, known: StreamConfigs | None = None, earlier: Iterable[StreamState] = ()
     ) -> None:
-        """Begin without pages. ``read_config`` converts the JSON of a stream's configuration."""
+        """Prepare to collect the pages of one server's JSZ response.
+
+        ``read_config`` converts the JSON of a stream's configuration, and ``known`` is a cache of converted ones.
+        ``earlier`` are the streams of the previous sample, grouped by account; their objects are reused to save memory.
+        """
         self._earlier_streams = {
             account: tuple(streams) for account, streams in groupby(earlier, attrgetter("account"))
         }
         self._read_config = read_config
         self._cached_configs = known
         self.lacks_configs = False
+        """a page has omitted the configuration of a stream that is not in the cache"""
         self._first_page: Jsz | None = None
         self._accounts: list[str] = []
         self._account_api: list[ApiRequests] = []
+        """the API counters of the accounts that have errors"""
         self._streams: list[StreamState] = []
         self._replicas: dict[tuple[object, ...], tuple[Replica, ...]] = {}
+        """equal lists of replicas, so that many streams share one object"""
 
     def add(self, page: Jsz) -> int:
         """Convert the streams of the next page, and return the number of its accounts. The page loses its accounts."""
@@ -342,8 +353,10 @@ class JszPages:
         for account in accounts:
             key = intern(account.id or account.name)
             self._accounts.append(key)
+            # the API counters are kept only for accounts with errors
             if account.api.errors:
                 self._account_api.append(_api_requests(account.api, key))
+            # the streams of the previous sample, whose unchanged objects are reused to save memory
             earlier_by_name = {stream.config.name: stream for stream in self._earlier_streams.get(key, ())}
             self._streams += [
                 _reuse_earlier_sample(self._stream(key, detail), earlier_by_name)

@@ -251,6 +251,7 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
         return ResolverPack(
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
+    # None was a timeout. An empty pack means that the offered JWTs match, so they stay the result
     if pack:
         tokens_by_digest = {
             sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()
@@ -266,12 +267,17 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
 async def complete_pack(
     pack: ResolverPack, listed: Collection[str], connection: Connection, reading: Reading
 ) -> ResolverPack:
-    """Add the JWTs of ``listed`` accounts that the pack lacks: it can come from the very resolver that has lost one."""
+    """Look up the JWTs of the ``listed`` accounts that ``pack`` lacks, and return the pack with these added.
+
+    The pack has all account JWTs of one resolver, which can be the very one that has lost a JWT. The number of lookups
+    is limited, and each takes at most a second. A pack that could not be read is returned unchanged.
+    """
     if isinstance(pack.tokens, Missing):
         return pack
     packed_accounts = {token.subject for token in pack.tokens.value}
     missing_accounts = sorted(filter(is_account_key, set(listed) - packed_accounts))[:UNRESOLVED]
-    # a resolver without the JWT sends an empty reply, so each lookup ends with the first reply that is not empty
+    # Every resolver replies, with empty bytes if it lacks the JWT. So ``any`` is the stop condition: the last reply is
+    # the JWT, if a resolver has it
     lookups = (connection.gather(LOOKUP.format(account), any, Deadline.after(1.0)) for account in missing_accounts)
     last_replies = [replies[-1] for replies in await asyncio.gather(*lookups) if replies]
     decoded = [reading.token(reply.decode("ascii", "replace")) for reply in last_replies]

@@ -76,23 +76,30 @@ class Session:
 
         # users of several accounts can come from one file
         key = (address, f"{credentials.label} {credentials.account}")
+        # mark the connection as one that this sample uses
         self._used_keys.add(key)
         earlier = self._connections.get(key)
         if earlier is not None and earlier.server_id == greeting.server_id and await earlier.resume(deadline):
             return earlier
+        # close the earlier connection, if there is one
         await self._close({key})
         stack = self._exit_stacks[key] = AsyncExitStack()
 
         def log_in() -> Coroutine[Any, Any, Connection]:
             return stack.enter_async_context(connect(address, credentials, greeting, deadline))
 
+        # ``first_of`` starts a further login after each tenth of the time, and takes the first that ends
         self._connections[key] = await (first_of(log_in, deadline.seconds) if is_given else log_in())
         return self._connections[key]
 
     async def paths(
         self, state: object, walk: Callable[[], Awaitable[tuple[ClientPath, ...]]]
     ) -> tuple[ClientPath, ...]:
-        """Return the cached client paths. Call ``walk`` if one was broken, they are old, or ``state`` has changed."""
+        """Return the client paths, which are the results of connecting to the cluster's addresses as a client does.
+
+        ``walk`` makes these connections. Its last result is reused unless it is old, a public address was reached and
+        failed, or ``state``, any comparable summary of the cluster, has changed since.
+        """
         cached = self._cached_paths
         if cached is not None:
             is_recent = time.monotonic() - cached.tested_at < PATHS_LIFETIME

@@ -71,8 +71,11 @@ async def with_shortfalls(
 def _streams_to_read(servers: tuple[JetStream, ...]) -> dict[str, set[str]]:
     """Return the replicated interest streams and work queues that have unacknowledged messages, by account.
 
-    Only a few accounts can be read. Those are chosen whose replicas differ most in the number of removed messages.
-    An account with too many consumers is omitted.
+    Only a few accounts can be read. Those are chosen whose replicas differ most in the number of removed messages. An
+    account with too many consumers is omitted.
+
+    A replica that has removed more messages than the others may have lost some that no consumer has acknowledged. JSZ
+    cannot select a single stream, so each read returns all consumers of an account.
     """
     consumers: list[Consumer] = []
     for server in servers:
@@ -105,8 +108,10 @@ async def _measure(
     """Return how many messages the replicas of some streams of an account are proven to lack.
 
     Two successive readings give a lower and an upper bound, which differ if acknowledgements arrive between them. A
-    stream is read again until the bounds agree, up to ``MAX_READINGS`` times. The result has the highest lower
-    bound.
+    stream is read again until the bounds agree, up to ``MAX_READINGS`` times. The result has the highest lower bound.
+
+    A replica lacks messages if it has removed more than the consumers have acknowledged. The result is keyed by stream
+    and server id.
     """
     proven: _Shortfalls = {}
     earlier = await _read_counts(transports, account, streams, deadline)
@@ -114,6 +119,7 @@ async def _measure(
         later = await _read_counts(transports, account, earlier.keys(), deadline)
         to_read_again = {}
         for stream, counts in later.items():
+            # both counts only grow, so the order of the two readings decides whether the result is too low or too high
             at_least = shortfalls(earlier[stream], counts)
             at_most = shortfalls(counts, earlier[stream])
             for server, count in at_least.items():
@@ -146,6 +152,9 @@ async def _read_counts(
     """Ask all servers at once for an account's JSZ, and return the counts of ``streams`` by name.
 
     A server that does not respond is ignored. A stream is omitted if no server reports a consumer of it.
+
+    The counts of a stream are the messages that each server has removed, by server id, and the fewest messages that any
+    of its consumers has acknowledged. ``transports`` are the connections, by server id.
     """
     options: dict[str, bool | str] = {"account": account, "accounts": True, "streams": True, "consumer": True}
     requests = [

@@ -35,6 +35,10 @@ async def request_forwarding(control_path: Path, host: str, port: int) -> Forwar
 
     Return the connection, or ``None`` if the server cannot or may not connect. The connection is a pair of unnamed
     sockets, so no local port listens for it. Raises ``OSError`` if the master has ended.
+
+    The control master is the ssh process that holds a shared connection. The messages are those of OpenSSH's
+    multiplexing protocol (PROTOCOL.mux): ``_numbers`` packs 32-bit integers, and ``_string`` puts the length before
+    some bytes.
     """
     loop = asyncio.get_running_loop()
     with contextlib.ExitStack() as unless_opened:
@@ -57,6 +61,7 @@ async def request_forwarding(control_path: Path, host: str, port: int) -> Forwar
 
         if await _receive_type(control) != _SESSION_OPENED:
             return None
+        # success: the caller owns both sockets, so they must not be closed here
         unless_opened.pop_all()
         return Forwarded(data, control)
 

@@ -88,22 +88,30 @@ class RemoteFiles(FileSystem):
         self.where = where
         self.by_root = by_root
         self.facts = HostFacts()
+        """the cache: all that the host has answered"""
         self.lost: Missing | None = None
+        """why the connection to the host was lost; ``None`` while it works"""
         self.without_shell: Missing | None = None
         """why processes are unknown, if the files are read without a shell"""
         # two locks, so that one reader can use the cache while another one's queries are being fetched
         self._reading = asyncio.Lock()
         self._fetching = asyncio.Lock()
         self._pending: dict[Query, None] = {}
+        """the queries of all readers that are not answered yet, as an ordered set"""
         self._batch_size = FIRST_ASKED
         self._wanted: dict[Query, None] = {}
+        """the cache misses of the present reader, as an ordered set"""
         self._untrusted_links: dict[str, str] = {}
+        """the target of each symbolic link that must not be followed"""
         self._listed_links: set[str] = set()
+        """the symbolic links that listings have shown"""
         self._is_watched = False
+        """the host has reported on its processes"""
 
     def read_file(self, path: Path | str, limit: int) -> Evidence[bytes]:
         """Return a regular file of at most ``limit`` bytes from the cache. After a miss, the next round fetches it."""
         where = str(path)
+        # the key is the path with ".." resolved by the host
         key = self._key(path)
         if key is None:
             return _NOT_FETCHED_YET
@@ -111,15 +119,18 @@ class RemoteFiles(FileSystem):
             return Missing.of(Reason.UNREADABLE, where, "cannot read a file with this name on another host")
         if (link_target := self._untrusted_target_on(key)) is not None:
             return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
+        # "R" asks the host to read the file; the result is None until it has answered
         status = self._status("R", key)
         if status is None:
             return _NOT_FETCHED_YET
+        # the file itself can be an untrusted link that no listing has shown yet
         if status.link and (link_target := self._check_link(key)) is not None:
             return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
-        if status.kind != "f" or not status.readable:
+        is_readable_file = status.kind == "f" and status.readable
+        if not is_readable_file:
             return self._failure(status, where, "a file")
         content = self.facts.contents.get(key)
-        # the host omits a file that is too large, so ask for its size
+        # the host omits a file that is too large, so ask for its size ("S")
         size = len(content) if content is not None else self._fact("S", key, self.facts.sizes)
         max_bytes = min(limit, FILE_LIMIT)
         if size is not None and size > max_bytes:
@@ -141,21 +152,26 @@ class RemoteFiles(FileSystem):
         A directory with more than ``limit`` entries, or behind an untrusted link, is refused.
         """
         where = str(path)
+        # the key is the path with ".." resolved by the host
         key = self._key(path)
         if key is None:
             return _NOT_FETCHED_YET
         if (link_target := self._untrusted_target_on(key)) is not None:
             return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
+        # "L" asks the host for a listing; the result is None until it has answered
         status = self._status("L", key)
         if status is None:
             return _NOT_FETCHED_YET
+        # the directory itself can be an untrusted link that no listing has shown yet
         if status.link and (link_target := self._check_link(key)) is not None:
             return Missing.of(Reason.LINK_NOT_FOLLOWED, where, link_target)
-        if status.kind != "d" or not status.readable:
+        is_readable_directory = status.kind == "d" and status.readable
+        if not is_readable_directory:
             return self._failure(status, where, "a directory")
         entries = self.facts.names[key]
         if len(entries) > limit:
             return Missing.of(Reason.TOO_MANY_ENTRIES, where, f"{limit:,}")
+        # remember the symbolic links (kind "l"), so that later reads through them are checked
         self._note_links(key, (name for name, kind in entries if kind == "l"))
         return Seen(tuple(sorted(name for name, _ in entries)), where)
 
@@ -218,6 +234,7 @@ class RemoteFiles(FileSystem):
             raise OSError(errno.ENOENT, "no such file", str(path))
         if log.status.kind in _BLOCKED_KINDS or not log.status.readable:
             raise PermissionError(errno.EACCES, "permission denied", str(path))
+        # a log that has a size and no content was too large to fetch
         if log.size and not log.content:
             raise OSError(errno.EFBIG, "too large", str(path))
         is_regular = log.status.kind == "f"
@@ -270,25 +287,30 @@ class RemoteFiles(FileSystem):
     async def settle(self, work: Callable[[], T], deadline: Deadline) -> T:
         """Run ``work``, which reads these files, and fetch its cache misses. Repeat until it has none.
 
-        Return its last result. Large numbers of files are fetched in batches, so that a failure keeps the earlier
-        ones. Raises ``UnreachedError`` or ``TimeoutError``.
+        Return its last result. Large numbers of files are fetched in batches, so that a failure keeps the earlier ones.
+        Raises ``UnreachedError`` or ``TimeoutError``.
+
+        Each round can reveal further files, such as those that a configuration includes, so the rounds are limited.
         """
         rounds = 0
         while rounds < MAX_ROUNDS:
             async with self._reading:
                 if self.lost is not None:
                     raise UnreachedError(self.lost)
+                # ``work`` adds a query to ``_wanted`` for each miss. It then goes on, or gives up with _CacheMissError
                 self._wanted.clear()
                 with suppress(_CacheMissError):
                     result = await run_in_thread(work, deadline)
                     if not self._wanted:
                         return result
+                # the first round also asks for the node directory and the processes
                 self._want_basic_facts()
                 misses = tuple(self._wanted)
                 # a full batch shows that there are many files, not that they are nested deeply
                 if len(misses) < self._batch_size:
                     rounds += 1
             await self._fetch(misses, deadline)
+            # raises if the node directory does not exist
             self._refuse_no_directory()
         why = f"the configuration includes more than {MAX_ROUNDS} levels of files"
         raise UnreachedError(Missing.of(Reason.NO_CONNECTION, self.where, why))
@@ -319,25 +341,32 @@ class RemoteFiles(FileSystem):
 
         After a full batch, the batch size adapts to the speed of the host. Raises ``UnreachedError`` or
         ``TimeoutError``.
+
+        Several readers share one connection. A batch has the oldest pending queries, so it need not include all of
+        ``wanted``.
         """
         self._pending |= dict.fromkeys(wanted)
         async with self._fetching:
             if self.lost is not None:
                 raise UnreachedError(self.lost)
+            # waiting for the lock is not a stall, so it must not use up the deadline
             deadline.note_progress()  # the host has answered the readers that were ahead
             if self._pending.keys().isdisjoint(wanted):
                 return  # another reader's batch included them
+            # a reader holds this lock while it collects queries. Wait for it, so that the batch includes them
             async with self._reading:
-                pass  # wait until the current reader has added its queries
+                pass
             batch = tuple(islice(self._pending, self._batch_size))
             seconds_left = deadline.remaining
-            if seconds_left < deadline.seconds * _FINAL_SHARE:
+            is_time_nearly_over = seconds_left < deadline.seconds * _FINAL_SHARE
+            if is_time_nearly_over:
                 raise TimeoutError  # a timeout in the middle of an answer would make the connection unusable
             began = time.monotonic()
             await self._ask(batch, deadline)
             for query in batch:
                 del self._pending[query]
             if len(batch) == self._batch_size:
+                # compare the time of this batch with the share of the remaining time that one batch may take
                 self._adapt_batch_size(time.monotonic() - began, seconds_left * _ROUND_SHARE)
 
     def _adapt_batch_size(self, seconds_taken: float, seconds_wanted: float) -> None:
@@ -453,6 +482,7 @@ class RemoteFiles(FileSystem):
         if directory == self.directory and not self.by_root:
             # without root, trust the links directly in the node directory, such as one to a store on another disk
             return None
+        # the paths with all links resolved by the host; each is None until it was fetched
         target = self._real(link)
         real_directory = self._real(directory)
         real_node_directory = self._real(self.directory)
@@ -468,12 +498,14 @@ class RemoteFiles(FileSystem):
         If some of them are not cached yet, ask for them and raise ``_CacheMissError``.
         """
         unfetched: list[str] = []
+        # the lookup of owners and modes appends each path that is not cached to ``unfetched``
         is_trusted = trusted_target(link, real_directory, partial(self._cached_entry, unfetched)) == target
         if unfetched:
             # request all parents of the link and of its target together, so that most links need one round
             for path in (*unfetched, link, target, real_directory):
                 for ancestor in map(str, (path, *Path(path).parents)):
                     if ancestor not in self.facts.entries:
+                        # "O" asks the host for the owner and the mode
                         self._want(Query("O", ancestor))
             raise _CacheMissError
         if not is_trusted:
@@ -486,17 +518,20 @@ class RemoteFiles(FileSystem):
         return self.facts.entries.get(path)
 
     def _untrusted_target_on(self, key: str) -> str | None:
-        """Return the target of the deepest untrusted link in the path ``key``; ``None`` if no such link is known.
+        """Return the target of the deepest link in the path ``key`` that must not be followed, or ``None``.
 
-        Links become known when their directory is listed. As root, the path's first entry below the node directory is
-        checked in any case.
+        Such an untrusted link could lead to a file that the node's owner may not read. Only known links are checked,
+        and links become known when their directory is listed. As root, the path's first entry below the node directory
+        is checked even without a listing.
         """
         node_prefix = f"{self.directory}/"
         if self.by_root and key.startswith(node_prefix):
             first_name, _, _ = key.removeprefix(node_prefix).partition("/")
             first_entry = node_prefix + first_name
+            # "P" asks the host for the status of a path; the result is None until it has answered
             status = self._status("P", first_entry)
             if status is not None and status.link:
+                # this records an untrusted link in ``_untrusted_links``, where the loop below finds it
                 self._check_link(first_entry)
         if not self._untrusted_links and not self._listed_links:
             return None

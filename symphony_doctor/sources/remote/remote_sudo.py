@@ -114,14 +114,16 @@ async def unlock_sudo(
 ) -> bool:
     """Get the password for the hosts whose sudo needs one. Return true if a host has newly accepted one.
 
-    A question blocks the event loop, so code with a deadline sets ``may_ask`` to false. It then tries only a password
-    that another sudo has accepted.
+    The passwords and the failures are recorded in ``_hosts``. A host is settled once sudo is known to work or to fail
+    there. A prompt blocks the event loop, so code with a deadline sets ``may_ask`` to false. Only a password that
+    another sudo has accepted is then tried.
     """
     may_ask = may_ask and has_terminal()
     if not may_ask and not accepted_passwords:
         return False  # there is no password to try
     ssh_hosts = (host for host in hosts if isinstance(host, SshHost))
     sudo_hosts = {host.url: host for host in ssh_hosts if host.sudo and not host.is_unasked}
+    # ``refusal`` is set after a wrong or empty answer, which ends all prompts
     if may_ask and not _hosts.refusal:
         # these hosts have rejected only the password of another host, so their own can still be asked for
         for url in sudo_hosts.keys() & _hosts.with_own_password:
@@ -145,6 +147,8 @@ async def _needs_password(host: SshHost, environment: Mapping[str, str], seconds
             login_failure = await log_in(host, environment, seconds)
             if login_failure:
                 return False
+            # the script runs the empty command through sudo, unless the user is root. LC_ALL=C keeps sudo's errors in
+            # English
             trial = f"exec env LC_ALL=C sh -c {shlex.quote(_UNLESS_ROOT)} sh {_NOTHING}"
             command = ssh_command(host, environment, trial, connect_seconds=seconds)
             async with child_process(command, ssh_environment(host, environment), stderr=subprocess.PIPE) as process:
@@ -152,6 +156,7 @@ async def _needs_password(host: SshHost, environment: Mapping[str, str], seconds
     except (OSError, TimeoutError):
         return False
     if process.returncode == 0:
+        # remember that this host needs no password
         note_success(host)
     return process.returncode != 0 and requires_password(errors.decode("utf-8", "replace"))
 
@@ -161,6 +166,9 @@ def _find_password(host: SshHost, environment: Mapping[str, str], *, may_ask: bo
 
     First try the user's password that worked on another host, then ask at the terminal. After one wrong or empty
     answer, no further host gets a question or an attempt.
+
+    ``_hosts.refusal`` is the reason for that stop, and empty until then. ``_try_password`` records its result in
+    ``_hosts.passwords`` or ``_hosts.failures``. Without ``may_ask``, the terminal is not used.
     """
     user = host.user or own_user_name()
     may_reuse_password = user in accepted_passwords and host.url not in _hosts.with_own_password
@@ -169,12 +177,14 @@ def _find_password(host: SshHost, environment: Mapping[str, str], *, may_ask: bo
         if _hosts.failures.get(host.url) != _REJECTED:
             return  # it has worked, or another password would not help
         _hosts.with_own_password.add(host.url)
+    # keep the host's own failure if it has one
     if _hosts.refusal:
         _hosts.failures.setdefault(host.url, _hosts.refusal)
         return
     if not may_ask:
         return
 
+    # the host gets its own question now
     _hosts.with_own_password.discard(host.url)
     password = ask_password(f"{user} on {host.host}")
     if not password:
@@ -192,6 +202,7 @@ def _try_password(host: SshHost, environment: Mapping[str, str], password: str) 
     """Try a password once with the sudo of a host. Record it in ``_hosts`` if it works, else record why not."""
     try:
         trial = subprocess.run(
+            # sudo reads the password from its input, and runs a command that does nothing
             ssh_command(host, environment, f"exec env LC_ALL=C {_SUDO_FROM_INPUT} {_NOTHING}"),
             input=os.fsencode(f"{password}\n"),
             capture_output=True,
@@ -209,6 +220,7 @@ def _try_password(host: SshHost, environment: Mapping[str, str], password: str) 
         _hosts.passwords[host.url] = password
     elif trial.returncode == SSH_FAILED:
         _hosts.failures[host.url] = f"the connection was lost while sudo checked the password: {harmless_line(errors)}"
+    # the user may not use sudo at all, so the password is not at fault
     elif "sudoers" in errors or "not allowed" in errors:
         _hosts.failures[host.url] = sudo_obstacle(host, errors)
     else:

@@ -59,10 +59,12 @@ def _last_entries(block: Map) -> Iterable[Entry]:
 
 def _check_block(block: Map, kinds: Mapping[str, Kind]) -> Iterator[Problem]:
     """Yield the unknown keys and invalid values of a block. ``kinds`` has the validator of each allowed key."""
+    # of a repeated key, only the last entry counts
     for entry in _last_entries(block):
         name = entry.key.lower()
         kind = kinds.get(name)
         if kind is not None:
+            # ``block_of`` gives the allowed keys inside this entry, if it is a block
             yield from _check_entry(entry, name, kind, block_of(kinds, name))
         elif entry.referenced:
             continue  # the key defines a variable, and so can have any name
@@ -86,14 +88,17 @@ def _check_entry(entry: Entry, name: str, kind: Kind, inner_kinds: Mapping[str, 
         if not has_unknown(value):
             yield Problem(value.position, f"{name}: expected {expected}")
         return
+    # the server accepts a duration without a unit, so that is only a warning
     if kind in DURATIONS and isinstance(scalar(value), int):
         yield Problem(value.position, f"{name}: expected a duration with a unit, such as 10s", warning=True)
+    # accounts, resolver_preload and the resolver have validators of their own
     if isinstance(value, Map) and name in _SPECIAL_BLOCKS:
         yield from _SPECIAL_BLOCKS[name](value)
     elif inner_kinds:
         for item in one_or_many(value):
             if isinstance(item, Map):
                 yield from _check_block(item, inner_kinds)
+    # ``routes`` is the validator of a list of route URLs
     if kind is routes and isinstance(value, Array):
         yield from _check_duplicate_routes(value)
 
@@ -119,12 +124,14 @@ def _check_resolver(block: Map) -> Iterator[Problem]:
     """Yield the invalid values of a resolver block or, if all are valid and known, a conflict between them."""
     is_valid = True
     settings: dict[str, str] = {}
-    for key, kind in RESOLVER.items():
+    for key, validate in RESOLVER.items():
         value = block.get(key, fold_case=False)  # in this block, the server heeds the case of keys
+        # the key is absent, or its value is a variable that the doctor cannot resolve
         if value is None or isinstance(value, Unknown):
             continue
         settings[key] = str(scalar(value))
-        expected = kind(value)
+        # a validator returns None for a valid value, and otherwise describes what it expects
+        expected = validate(value)
         if expected is not None:
             is_valid = False
             yield Problem(value.position, f"resolver {key}: expected {expected}")

@@ -132,13 +132,17 @@ class _Reader:
         """Return a map with the entries of its included files in place, and with the values of its variables.
 
         While the map is read, it is the last of ``scopes``, because each key is a variable for the values after it.
+
+        ``files`` is the chain of files that are being included.
         """
+        # no values yet, and no keys that were used as variables
         scope = _Scope({}, set())
         scopes.append(scope)
         entries: list[Entry] = []
         for item in raw.items:
             if isinstance(item, _Include):
                 included = self._read_included_file(item, files)
+                # ``unread`` is set if the file, or one that it includes, could not be read
                 if included.unread is not None:
                     # a file that could not be read may replace every earlier value
                     entries = []
@@ -184,7 +188,8 @@ class _Reader:
 
         If it is unset or invalid, return ``Unknown`` with ``keep_unknown``, and otherwise raise ``FormatError``.
         """
-        # a password that begins with a dollar sign is read as a variable, unless it is in quotes
+        # A password that begins with a dollar sign is read as a variable, unless it is in quotes. So messages show only
+        # a name that looks like that of a variable
         may_show_name = is_variable_name(name)
         source = f"${name}" if may_show_name else "a variable"
         text = self.environment.get(name)
@@ -194,6 +199,7 @@ class _Reader:
                 return Unknown(source, position)
             shown = f"${name}" if may_show_name else "this variable"
             raise UnsetError(position, f"{shown} to be set before this line or in the environment", "no such variable")
+        # the text of a variable is parsed as a value of the configuration; None if it is not one
         value = self._parse_environment_value(name, text, position.file, files)
         if value is None:
             shown = name if may_show_name else "variable"
@@ -215,10 +221,10 @@ class _Reader:
             self.variables_in_progress.remove(name)
 
     def _read_included_file(self, include: _Include, files: tuple[str, ...]) -> Map:
-        """Return the settings of an included file.
+        """Return the settings of an included file. ``files`` is the chain of including files, the innermost last.
 
-        If it cannot be read, return an empty map that is marked ``unread`` with ``keep_unknown``, and otherwise raise
-        ``FormatError``.
+        If the file cannot be read, raise ``FormatError``. With ``keep_unknown``, return an empty map instead, which
+        records the unread file and, if the server would fail too, its error.
         """
         self.include_count += 1
         if self.include_count > MAX_INCLUDES:
@@ -234,7 +240,7 @@ class _Reader:
                 raise format_error from None
             # a missing file stops the server too; an unreadable one may only be unreadable for this user
             refusal = str(format_error) if isinstance(error, FileNotFoundError) else ""
-            return Map((), include.position, Unknown(f"include {include.path}", include.position, refusal))
+            return Map((), include.position, unread=Unknown(f"include {include.path}", include.position, refusal))
         return self.parse_file(data, path, files)
 
 
@@ -260,6 +266,7 @@ def _parse_integer(text: str) -> int | None:
     number = int(sign + digits)
     if _wrap_to_int64(number) != number:
         return None
+    # only the digits must fit: the product with the unit wraps around, as in the server's 64-bit arithmetic
     return _wrap_to_int64(number * factor)
 
 

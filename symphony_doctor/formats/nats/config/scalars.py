@@ -71,10 +71,12 @@ def _unescape(cursor: Cursor, text: str, offset: int) -> str:
         return text
 
     def replacement(match: re.Match[str]) -> str:
+        # the groups are the digits of \xHH, a known escape such as n, and anything else
         hex_digits, character, _ = match.groups()
         if hex_digits:
             return bytes.fromhex(hex_digits).decode("ascii", "surrogateescape")
         if not character:
+            # this raises, and lists the allowed escapes
             cursor.fail(_ALLOWED_ESCAPES, offset + match.start() + 1)
         return _ESCAPES[character]
 
@@ -88,6 +90,7 @@ def read_number(cursor: Cursor) -> Token:
     As in the server, digits with other text after them are a bare string. An incomplete date or number is an error.
     """
     start = cursor.offset
+    # first the complete forms without a unit: a date, an IP address, a float or an integer
     for kind, pattern in _NUMERIC_FORMS:
         match = pattern.match(cursor.text, start)
         if match is not None:
@@ -95,10 +98,12 @@ def read_number(cursor: Cursor) -> Token:
             return cursor.token(kind, match[0], start)
     size = _SIZE.match(cursor.text, start)
     if size is not None:
+        # digits and a unit are a size only if the value ends there
         if _SIZE_ENDS.match(cursor.text, size.end()) is None:
             return read_bare(cursor, size.end())  # a word that only begins like a size, such as 10ms
         cursor.offset = size.end()
         return cursor.token("INTEGER", size[0], start)
+    # what remains is an incomplete date or number, for which ``fail`` raises, or else a string
     if _DATE_BEGUN.match(cursor.text, start):
         cursor.fail("a date as 2006-01-02T15:04:05Z, or quotes around the value")
     digits = _DIGITS.match(cursor.text, start)
@@ -106,6 +111,7 @@ def read_number(cursor: Cursor) -> Token:
         cursor.fail("a digit after '-'", start + 1)
     if cursor.text[digits.end()] == ".":
         cursor.fail("a digit after the decimal point", digits.end() + 1)
+    # the character that has ended the digits belongs to the string, whatever it is
     return read_bare(cursor, digits.end() + 1)
 
 
@@ -114,6 +120,9 @@ def read_bare(cursor: Cursor, prefix_end: int | None = None) -> Token:
 
     ``prefix_end`` is given for a value that began like a number. The characters before it belong to the string,
     whatever they are.
+
+    The result is a token of the kind BOOLEAN, VARIABLE or BARE (a string). A value with an escape is always a string.
+    The cursor moves behind the value.
     """
     start = cursor.offset
     rest_start = start if prefix_end is None else min(prefix_end, len(cursor.text))
