@@ -155,7 +155,10 @@ async def write_state(shell: NodeShell, folder: str, files: Mapping[str, bytes],
 
 
 async def restore_missing(shell: NodeShell, saved: str, store: str) -> tuple[str, ...]:
-    """Copy the streams and consumers that a stopped node lacks from its ``saved`` storage; return their directories."""
+    """Copy the streams and consumers that a stopped node's ``store`` lacks from its backup ``saved``.
+
+    Return their directories. A server that has run clustered deletes the streams that its meta group does not know.
+    """
     in_backup = await read_metafiles(shell, saved, is_running=False)
     in_store = await read_metafiles(shell, store, is_running=False)
     missing = in_backup.keys() - in_store.keys()

@@ -160,6 +160,7 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> N
         existing_names = await present(client, batch)
 
         async def lead_from_primary(stream: StreamRecord) -> None:
+            """Ensure that the primary has a replica of a stream, and make it the leader."""
             async with scaling_slots:
                 if primary not in stream.copies:
                     # with a replica on each node, the primary has one too

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -233,17 +233,23 @@ async def _collect_consistent(
     return list(drop_contradictions(conflicts, second))
 
 
-async def _take_earlier_samples(
-    request: Request, secrets: Secrets, hosts: NodeHosts
-) -> tuple[Sample | None, list[Observation] | None]:
-    """Take all requested samples except the final one.
+class _EarlierSamples(NamedTuple):
+    """The result of the samples that precede the final one."""
 
-    Return ``(first sample, None)``; the final sample is compared with the first. After Ctrl-C, the second value has the
-    newest observations, which serve as the final sample. The first value is ``None`` if the run is offline, takes only
-    one sample, or is interrupted in the first sample or in a pause.
+    first: Sample | None
+    """the sample with which the final one is compared"""
+    interrupted: list[Observation] | None = None
+    """after Ctrl-C, the newest observations, which serve as the final sample"""
+
+
+async def _take_earlier_samples(request: Request, secrets: Secrets, hosts: NodeHosts) -> _EarlierSamples:
+    """Take all requested samples except the final one, with a pause after each.
+
+    The result has no first sample if the run is offline, takes only one sample, or is interrupted in the first sample
+    or in a pause.
     """
     if not request.network:
-        return None, None
+        return _EarlierSamples(first=None)
     first = None
     # logs and load balancers do not change within seconds
     reduced = replace(request, logs=(), load_balancers=(), record=None, keep_log=None, profiles=None, walks_paths=False)
@@ -251,14 +257,14 @@ async def _take_earlier_samples(
         began = time.time()
         observations = await _collect_once(replace(reduced, earlier=first), secrets, hosts)
         if request.control.is_over:
-            return first, observations
+            return _EarlierSamples(first, interrupted=observations)
         if first is None:
             first = Sample.of(began, observations)
         with request.control.telling("servers", "taking the next sample", request.interval):
             is_interrupted = await request.control.pause(request.interval)
         if is_interrupted:
-            return None, observations
-    return first, None
+            return _EarlierSamples(first=None, interrupted=observations)
+    return _EarlierSamples(first)
 
 
 async def observe(request: Request, secrets: Secrets, hosts: NodeHosts | None = None) -> Cluster:

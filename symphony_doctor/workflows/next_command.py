@@ -164,7 +164,10 @@ def _needs_ssh(gaps: Collection[Gap], cluster: Cluster, request: Request) -> boo
 
 
 def _has_lost_routes(cluster: Cluster) -> bool:
-    """Tell whether the only node that was read is installed on this host, and has replicated streams but no routes."""
+    """Tell whether the only node that was read is installed on this host, and has replicated streams but no routes.
+
+    Such a node was in a cluster, but its nats.config no longer names the peers, so the diagnosis does not know them.
+    """
     read_nodes = [node for node in cluster.nodes if node.directory is not None]
     if len(read_nodes) != 1:
         return False

@@ -393,6 +393,7 @@ class RemoveRoutes(_RemovalStep):
     action = "removal.remove-routes"
 
     def __init__(self, state: RemovalState) -> None:
+        """Choose the title, and name the files that the operator must edit by hand."""
         removal = state.removal
         nodes_with_route = [name for name, _ in removal.routes]
         # a node whose nats.config was not read may have the route too

@@ -78,8 +78,9 @@ class StreamWork(Struct, frozen=True):
                 system = account_ledger.servers.system
                 await evacuation.move(account_ledger.account, system, plan.account, plan.name, self.removal.server)
             elif plan.treatment is Treatment.RAISE or plan.is_marked:
-                # Also finish an interrupted scaling (`is_marked`). Never go below the present count (`had`) yet.
-                await scaling.scale(account_ledger.account, plan.name, max(plan.had, plan.replicas))
+                # a marked stream has an interrupted scaling to finish; no stream loses a replica yet
+                present_replicas = plan.had
+                await scaling.scale(account_ledger.account, plan.name, max(present_replicas, plan.replicas))
             if plan.consumers:
                 await evacuation.replicate_consumers(account_ledger.account, plan.name, plan.consumers)
 

@@ -127,6 +127,7 @@ class RollingRestart:
     """One call of ``restart``."""
 
     def __init__(self, session: ChangeSession, options: RestartOptions) -> None:
+        """Prepare the restarts. The gate waits for elections, but no longer than ``options.within``."""
         self._session = session.at(elections=min(options.within, _ELECTION_SECONDS))
         self._options = options
         self._print = session.dialogue.tell

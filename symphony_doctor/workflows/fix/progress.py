@@ -100,7 +100,7 @@ class Progress(Struct):
         as tried. Without one, all steps do, except those that need a new plan.
         """
         self.rounds.append(Round(report, tuple(outcomes), frozenset(restarted)))
-        # the way back can have undone a step since ``note_applied``
+        # a rollback can have undone a step since its outcome was noted
         newest = {outcome.planned.id: outcome for outcome in outcomes}
         self.outcomes = [newest.get(outcome.planned.id, outcome) for outcome in self.outcomes]
         if restarted:

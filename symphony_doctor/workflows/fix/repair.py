@@ -78,7 +78,8 @@ async def diagnose_and_repair(
         with repair.work.recorded({check.code for check in chosen}):
             report = await repair.in_rounds(report, chosen)
     except (Outdated, RestartFailed, PlanFailed) as error:
-        session.dialogue.tell(str(error) if isinstance(error, PlanFailed) else f"{error}.")
+        message = str(error) if isinstance(error, PlanFailed) else f"{error}."
+        session.dialogue.tell(message)
         report, _ = await session.diagnose(chosen)
         was_aborted = True
     except UsageError as error:
@@ -209,7 +210,9 @@ class Repair:
         progress.note_confirmed(whole_plan)
         self._display.expect(whole_plan)
         self.work.add(whole_plan)
-        access = planner.access(whole_plan.permits | permits_of(session.options))
+        permits = whole_plan.permits | permits_of(session.options)
+        access = planner.access(permits)
+        # a node keeps its present name during the round, even if the plan changes its server_name
         with session.using(self._request_with_node_names(whole_plan.plan)):
             return await self._apply(report, whole_plan, access, unchosen)
 

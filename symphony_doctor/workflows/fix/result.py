@@ -131,7 +131,7 @@ async def _with_next_commands(
 def _restart_command(session: ChangeSession, nodes: Sequence[str], actions: Mapping[str, Action]) -> tuple[str, ...]:
     """Return the command that restarts some nodes, with the options that the gate demands; empty without nodes."""
     cluster = session.cluster
-    # `restart` would put an edit into effect that the gate has kept `fix` from applying
+    # omit a node whose new files drop settings: the gate has refused that restart to `fix`
     nodes = [node.name for node in cluster.nodes if node.name in nodes and not dropped_settings(cluster, node)]
     if not nodes:
         return ()

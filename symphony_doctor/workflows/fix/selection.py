@@ -126,7 +126,11 @@ def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool
 def _select_findings(
     session: ChangeSession, report: Report, progress: Progress
 ) -> tuple[Report, list[ReportedFinding]]:
-    """Return a report with the selected findings to plan, and the selected findings that still need a decision."""
+    """Return a report with only the findings to plan, and the selected findings that are left out as open choices.
+
+    An open choice is a repair that needs a decision which the user has not made. The report also omits the findings
+    that are not selected, and warnings that are unrelated to the repair in progress.
+    """
     unselected_ids = set(session.options.unselected_findings(report))
     unselected_ids.update(
         reported.id for reported in report.roots if _is_unrelated_warning(session, reported, progress)

@@ -77,9 +77,12 @@ async def undo(
             if result.has_failed:
                 failures.append(result.message)
             else:
-                dialogue.tell(f"{result.step}: {result.message}" if len(steps) > 1 else result.message)
+                prefix = f"{result.step}: " if len(steps) > 1 else ""
+                dialogue.tell(f"{prefix}{result.message}")
 
-        if remaining_groups and _blocks_earlier_steps(group[0]) and results[0].has_failed:
+        # a change of files or nodes is alone in its group, and the earlier steps can depend on its undo
+        must_skip_earlier_steps = remaining_groups and _blocks_earlier_steps(group[0]) and results[0].has_failed
+        if must_skip_earlier_steps:
             skipped = ", ".join(past.last.step for past in chain.from_iterable(remaining_groups))
             failures.append(
                 f"Earlier steps were skipped: {skipped}. To undo one of them, run {doctor_command('fix undo STEP')}"

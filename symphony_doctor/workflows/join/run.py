@@ -301,7 +301,8 @@ async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
     """
     session = context.session
     options = session.options
-    if plan.replacement is not None and not session.dialogue.can_ask:
+    is_unattended = not session.dialogue.can_ask
+    if plan.replacement is not None and is_unattended:
         missing_options = []
         if plan.replacement.key_node and not options.system_key:
             missing_options.append("--system-key")
@@ -381,7 +382,8 @@ async def _recorded_context(
         session.dialogue.tell("Accounts without credentials get a temporary signing key, which is removed again.")
         session.dialogue.tell("That drops the open replies of services that they export.")
     files = await read_nodes(request.shells, request.addresses)
-    if record.inherits:
+    had_lost_quorum = record.inherits
+    if had_lost_quorum:
         # the new nodes take the names of the lost ones, so a new route password keeps the lost machines out
         nodes = fenced(plan_nodes(files, inherited=record.replaced), record.mark)
     else:
@@ -452,8 +454,8 @@ async def _write_config_only(context: JoinContext) -> None:
     context.save()
     await Join(context).write_files()
     context.tell("\n")
-    # the primary is not yet in a working cluster, and has streams on its disk
-    if not context.record.grows and await stored_streams(context.primary.before):
+    is_in_working_cluster = context.record.grows
+    if not is_in_working_cluster and await stored_streams(context.primary.before):
         print_paragraph(
             context,
             f"WARNING: do not start or restart these nodes yet. {context.primary.name} has streams, "

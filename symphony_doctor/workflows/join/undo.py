@@ -233,13 +233,14 @@ async def _restore_files(context: JoinContext, *, restarts: bool) -> None:
     record = context.record
     if restarts:
         await stop_clustered_primary(context)
-        await restore_sealed_streams(context)
+        await restore_sealed_streams(context)  # only for a join that an earlier release began
         # from here on the files of a cluster are incomplete, so only an undo may continue
         context.complete(Phase.WITHDRAWN)
     for backup in reversed(record.kept):
         shell = context.nodes[backup.node].shell
         await put_back(shell, backup.path, backup.kept, is_new=backup.is_new)
         context.tell(f"{shell.name}: {backup.path}")
+    # the old configuration decides about the warning at the end
     (restored_files,) = await read_nodes((primary,), {})
     if restarts:
         await context.start((context.primary,))
