@@ -72,30 +72,33 @@ def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
     missed the deletion show that, so without them the finding is a warning.
     """
     key = deletion.token.subject
-    missed_on = [node.name for node in deletion.origins]
+    nodes_that_missed = deletion.origins
+    nodes_with_jwt = deletion.holders
+    missed_on = [node.name for node in nodes_that_missed]
     deleted_on = [node.name for node in deletion.deleted]
-    severity = None
-    is_back = any(node in deletion.holders for node in deletion.deleted)
+    severity = None  # that of the check
+    is_back = any(node in nodes_with_jwt for node in deletion.deleted)
     if not is_back:
         state = f"but {listing(missed_on)} still {verb(len(missed_on), 'has', 'have')} it"
-    elif any(isinstance(node.account_files, Seen) for node in deletion.origins):
+    elif any(isinstance(node.account_files, Seen) for node in nodes_that_missed):
         state = f"and is back from {listing(missed_on)}"
     else:
         state = "and is back"
         severity = Severity.WARNING
 
-    if all(node.is_down for node in deletion.origins):
+    if all(node.is_down for node in nodes_that_missed):
         detail = (
             f"At the next start of {listing(missed_on)}, its users can log in again, and the JWT returns to all nodes."
         )
     else:
         detail = f"Its users can log in through {listing(missed_on)}, and through every node after its next restart."
+    # `signs` has, by node, the file or the request that shows the deletion
     evidence = [
         EvidenceEntry(node, where, "the same on all nodes", "deleted") for node, where in deletion.signs.items()
     ]
     evidence += [
         EvidenceEntry(node.name, node.accounts.where, "no JWT of a deleted account", f"{key}.jwt")
-        for node in deletion.holders
+        for node in nodes_with_jwt
     ]
     return node_finding(
         title=f"Account {token_words(deletion.token)} was deleted on {listing(deleted_on)}, {state}",
@@ -141,8 +144,8 @@ def _delete_again(cluster: Cluster, deletion: Deletion) -> Remedy:
             *restart_commands(running, wait=WAIT_UP),
         ),
         Risk.DISRUPTIVE,
-        "account.delete",
-        (("account", key),),
+        action="account.delete",
+        parameters=(("account", key),),
         is_choice=True,
         condition="the account must stay deleted",
     )
@@ -151,11 +154,11 @@ def _delete_again(cluster: Cluster, deletion: Deletion) -> Remedy:
 def _restore_account(cluster: Cluster, deletion: Deletion) -> Remedy:
     """Return the remedy that undoes a deletion: push the JWT from a node that missed it, and restart the others.
 
-    The files KEY.jwt.deleted are moved aside first. A server that deleted the account accepts it only after a
-    restart.
+    A server that deleted the account accepts it only after a restart. Before that restart, the file KEY.jwt.deleted
+    is moved aside on each node where the doctor has seen it.
     """
     key = deletion.token.subject
-    node_with_jwt = deletion.origins[0]
+    node_with_jwt = deletion.origins[0]  # the first node that has missed the deletion
     running = [node.name for node in deletion.deleted if not node.is_down]
     with_deleted_file = [node for node in deletion.deleted if deletion.signs[node.name].endswith(".deleted")]
     return Remedy(

@@ -59,29 +59,30 @@ def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     # a doctor cannot be connected to a server that is down
     nodes = [node for node in cluster.nodes if not node.is_down]
-    # by node and then by key: whether the doctor that owns the key is connected there
-    connections = {
+    # By node, and then by each key that the resolvers have: whether the doctor that owns the key is connected to that
+    # node. The value is None if the node's list of connections is missing or incomplete.
+    owner_states_by_node = {
         node.name: dict(node.server.value.key_owners) if isinstance(node.server, Seen) else {} for node in nodes
     }
     has_system_account = any(isinstance(node.resolver_accounts, Seen) for node in nodes)
     abandoned_keys = []
-    unasked_nodes: set[str] = set()
+    undecided_nodes: set[str] = set()
     for account in accounts:
         for key, _ in account.token.temporary_keys:
             # the resolvers were read after the files, so a key that none of them has was removed meanwhile
-            was_removed = has_system_account and not any(key in keys for keys in connections.values())
-            is_owner_connected = any(keys.get(key) for keys in connections.values())
+            was_removed = has_system_account and not any(key in states for states in owner_states_by_node.values())
+            is_owner_connected = any(states.get(key) for states in owner_states_by_node.values())
             if was_removed or is_owner_connected:
                 continue
-            nodes_without_answer = {name for name, keys in connections.items() if keys.get(key) is None}
+            nodes_without_answer = {name for name, states in owner_states_by_node.items() if states.get(key) is None}
             if nodes_without_answer:
-                unasked_nodes |= nodes_without_answer
+                undecided_nodes |= nodes_without_answer
             else:
                 abandoned_keys.append((account, key))
 
     if abandoned_keys:
         yield _finding(cluster, abandoned_keys)
-    for name in sorted(unasked_nodes):
+    for name in sorted(undecided_nodes):
         yield Gap(name, Missing.of(Reason.NOT_GIVEN, detail="list of the system account's connections"))
 
 
@@ -99,7 +100,7 @@ def _finding(cluster: Cluster, abandoned_keys: list[tuple[Account, str]]) -> Fin
             "Reissue the JWT of each account without the key, and push it",
             (),
             Risk.SAFE,
-            "account.remove-keys",
-            (("keys", ",".join(f"{account.key}:{key}" for account, key in abandoned_keys)),),
+            action="account.remove-keys",
+            parameters=(("keys", ",".join(f"{account.key}:{key}" for account, key in abandoned_keys)),),
         ),
     )

@@ -63,14 +63,19 @@ def find_cut(connections: Iterable[ClientConnection], ping_interval: float, min_
 def _find_idle_timeout(
     clients: list[ClientConnection], closed_remotely: list[ClientConnection], ping_interval: float, min_count: float
 ) -> Cut | None:
-    """Return the connections that were closed after the same idle time, unless the clients' own timers explain it."""
-    # a longer silence contains a ping
+    """Return the connections that a proxy or firewall has closed after the same silence; ``None`` if there are none.
+
+    ``clients`` are all connections, and ``closed_remotely`` those that the server has not ended itself. A group
+    needs ``min_count`` connections. It does not count if the clients' own timers explain it, or if comparable
+    connections have survived a longer silence.
+    """
+    # the server's pings interrupt any longer silence, so a longer idle timeout never takes effect
     max_silence = ping_interval + _margin(ping_interval)
     min_silence = _MIN_IDLE_TIMEOUT_SECONDS - 1
     candidates = [connection for connection in closed_remotely if min_silence <= _silence(connection) <= max_silence]
     for group in _peaks(candidates, _silence, min_count):
         seconds = median(map(_silence, group))
-        # another program may send its own pings
+        # only connections of the same programs are comparable, because another one may send its own pings
         programs = {connection.program for connection in group}
         comparable = [connection for connection in clients if connection.program in programs]
         is_not_client_timer = _follows_first_ping(group, min_count) or _follows_last_message(group, seconds)
@@ -80,29 +85,38 @@ def _find_idle_timeout(
 
 
 def _follows_first_ping(group: list[ClientConnection], min_count: float) -> bool:
-    """Tell whether connections were closed a fixed time after the server's first ping.
+    """Tell whether connections were closed a fixed time after the server's first ping, which points to a proxy.
 
-    A server sends its first ping after a fixed delay plus a random jitter. The idle timer of a proxy restarts at that
-    ping, so the lifetimes show the jitter. No timer of a client has it.
+    A server sends its first ping 2 s after the login, plus a random jitter of up to 0.4 s. The idle timer of a proxy
+    restarts at that ping, so each lifetime is 2 s + jitter + timeout. No timer of a client has this jitter.
     """
     # on these connections, the first ping was the last traffic
     quiet = [connection for connection in group if connection.lifetime - connection.idle < timing.FIRST_PING]
     if len(quiet) < min_count:
         return False
     seconds_after_ping = [connection.lifetime - timing.FIRST_PING for connection in quiet]
+    # divide the typical time into a timeout of whole seconds, and the jitter, which averages half of its maximum
     timeout = round(median(seconds_after_ping) - timing.FIRST_PING_JITTER / 2)
     jitter = median(seconds_after_ping) - timeout
-    # 62 s is more likely a minute after the ping than the choice of a client
+    # a round timeout is enough: 62 s is more likely a minute after the ping than the choice of a client
     is_round_timeout = timeout % _ROUND_SECONDS == 0 and timeout > 0
     if is_round_timeout and 0 <= jitter <= 2 * timing.FIRST_PING_JITTER:
         return True
-    # A client's own timer starts at its last request, so it would end all connections after exactly the same idle time.
-    excess_idle = sorted(connection.idle - timing.FIRST_PING - timeout for connection in quiet)
-    spread_without_outlier = excess_idle[-2] - excess_idle[0]
-    idle_times_vary = spread_without_outlier >= _SAME_MOMENT_SECONDS and median(excess_idle) >= _SAME_MOMENT_SECONDS / 2
+    # otherwise the jitter itself must be visible
+    idle_times_vary = _do_idle_times_show_jitter(quiet, timeout)
     is_jitter_plausible = 0 <= jitter <= timing.FIRST_PING_JITTER + _SAME_MOMENT_SECONDS
     lifetimes_agree = max(seconds_after_ping) - min(seconds_after_ping) <= 2 * timing.FIRST_PING_JITTER
     return idle_times_vary and is_jitter_plausible and lifetimes_agree
+
+
+def _do_idle_times_show_jitter(connections: list[ClientConnection], timeout: int) -> bool:
+    """Tell whether the idle times exceed the delay of the first ping plus ``timeout``, and by varying amounts.
+
+    A client's own timer starts at its last request, so it would end all connections after exactly the same idle time.
+    """
+    excess_idle = sorted(connection.idle - timing.FIRST_PING - timeout for connection in connections)
+    spread_without_largest = excess_idle[-2] - excess_idle[0]  # the largest may be an outlier
+    return spread_without_largest >= _SAME_MOMENT_SECONDS and median(excess_idle) >= _SAME_MOMENT_SECONDS / 2
 
 
 def _follows_last_message(group: list[ClientConnection], seconds: float) -> bool:
@@ -117,16 +131,19 @@ def _find_lifetime_limit(
 ) -> Cut | None:
     """Return the connections of different clients that were closed at the same age, against the clients' will.
 
-    If they were mostly idle, an idle timeout fits as well. The limit with the rounder number of seconds is chosen.
+    That shows a lifetime limit in the network path; ``None`` if there is no such group of at least ``min_count``. If
+    the connections were mostly idle, an idle timeout fits as well. People configure round numbers, so the limit with
+    the rounder number of seconds is chosen.
     """
     candidates = [
         connection for connection in closed_remotely if connection.lifetime >= _MIN_LIFETIME_LIMIT_SECONDS - 1
     ]
-    for group in _peaks(candidates, _age, min_count):
+    for group in _peaks(candidates, _age, min_count):  # each group was closed at almost the same age
         users = {connection.user for connection in group}
         programs = {connection.program for connection in group}
         are_different_clients = len(users) > 1 or len(programs) > 1
         are_many_browsers = group[0].is_websocket and len(users) >= _MANY_USERS
+        # clients that wanted to end would not reconnect, and many users would not leave at the same age
         is_unwanted = _most_reconnected(group, clients) or are_many_browsers
         if are_different_clients and is_unwanted and _is_limit(group, clients, _age):
             age = median(map(_age, group))
@@ -170,22 +187,24 @@ _Measure = Callable[[ClientConnection], float]
 def _peaks(connections: list[ClientConnection], measure: _Measure, min_count: float) -> list[list[ClientConnection]]:
     """Return the groups of connections for which ``measure`` gives almost the same seconds, the largest first.
 
-    A group is a peak of the histogram: it must be clearly larger than the slightly shorter connections would suggest.
-    No connection is in two groups.
+    A timeout shows as such a peak in the histogram. A group must have ``min_count`` connections more than chance
+    explains, judging by the number of slightly shorter connections. No connection is in two groups.
     """
     ordered = sorted(connections, key=measure)
     seconds = [measure(connection) for connection in ordered]
-    # a window begins at each connection, and is as wide as a timer may be off in both directions
+    # A window is a range of indexes. One begins at each connection, and is as wide as a timer may be off both ways.
     window_ends = [bisect_right(seconds, value + 2 * _margin(value)) for value in seconds]
-    fullest_first = sorted(range(len(seconds)), key=lambda start: start - window_ends[start])
+    window_sizes = [end - start for start, end in enumerate(window_ends)]
+    starts_by_falling_size = sorted(range(len(seconds)), key=lambda start: -window_sizes[start])
     groups = []
     is_taken = [False] * len(seconds)
-    for start in fullest_first:
+    for start in starts_by_falling_size:
         end = window_ends[start]
-        size = end - start
+        size = window_sizes[start]
         overlaps_fuller_window = is_taken[start] or is_taken[end - 1]
         if size < max(min_count, 2) or overlaps_fuller_window:
             continue
+        # a window is taken even if it is not a peak, so that no smaller part of it becomes one
         is_taken[start:end] = [True] * size
         if size >= min_count + _ABOVE_CHANCE * _size_by_chance(seconds, start):
             groups.append(ordered[start:end])
@@ -201,24 +220,27 @@ def _size_by_chance(seconds: list[float], start: int) -> float:
 
 
 def _is_limit(group: Sequence[ClientConnection], comparable: list[ClientConnection], measure: _Measure) -> bool:
-    """Tell whether a limit that still applies has ended a group of connections.
+    """Tell whether a timeout that still applies has ended a ``group`` of connections, all after a similar time.
 
-    Then hardly any comparable connection outlasted the group's ``measure``, and none did so after the group's last end.
-    Connections that all ended at one moment show a single event, and not a limit.
+    ``measure`` returns that time in seconds: the lifetime of a connection, or how long it was idle. A survivor is a
+    ``comparable`` connection that clearly exceeded the time of the group. A timeout leaves few survivors, and none
+    after the group's last end. Connections that all ended at one moment show a single event, and not a timeout.
     """
     first_end = min(connection.ended_at for connection in group)
     last_end = max(connection.ended_at for connection in group)
     longest = max(map(measure, group))
-    limit_seconds = longest + 2 * _margin(longest)
+    timer_tolerance = _margin(longest)
+    limit_seconds = longest + 2 * timer_tolerance
     survivors = [connection for connection in comparable if measure(connection) > limit_seconds]
+    # the moment at which the timeout would have ended each survivor
     passed_limit_at = [survivor.ended_at - measure(survivor) + limit_seconds for survivor in survivors]
-    # earlier survivors are from before the limit existed
-    passed_meanwhile = [time for time in passed_limit_at if time >= first_end]
+    # a survivor that passed the limit before the group's first end may be older than the timeout, unless still open
+    passed_since_first_end = [time for time in passed_limit_at if time >= first_end]
     open_count = sum(survivor.ending is Ending.OPEN for survivor in survivors)
-    survivor_count = max(len(passed_meanwhile), open_count)
+    survivor_count = max(len(passed_since_first_end), open_count)
 
     is_single_event = last_end - first_end < _SAME_MOMENT_SECONDS
-    is_lifted = any(time > last_end + _margin(longest) for time in passed_meanwhile)
+    is_lifted = any(time > last_end + timer_tolerance for time in passed_since_first_end)
     affects_most = len(group) >= _MIN_SHARE * (len(group) + survivor_count)
     return affects_most and not is_single_event and not is_lifted
 

@@ -168,19 +168,22 @@ def is_open(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
 def is_misspelt(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
     """Tell whether the host in a route of the node ``name`` is a typing error, and not just unknown to the doctor.
 
-    The host does not resolve, while its node responds at the address in another route. If the server has opened this
-    route itself, the host does resolve on that node. A file on the doctor's own host that was edited since the start
-    needs no such comparison, because all nodes can have the same typing error.
+    It is if the doctor cannot resolve the host, but reaches the nodes that the route is meant for (its ``targets``) at
+    their addresses in other routes.
     """
     is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
     if not is_unresolved or not route.targets:
         return False
     if _is_edited_on_this_host(cluster, node_of(cluster, name)):
+        # This node resolves names as the doctor does, and has not started with the route yet. Other routes are not
+        # compared, because all nodes can have the same typing error.
         return True
     responding_nodes = targets_of(other for other in all_configured_routes(cluster) if isinstance(other.probe, Seen))
     if not responding_nodes.issuperset(route.targets):
         return False
-    return not any(is_dialled(node, other) for node, other in _ends(cluster, name, route))
+    # if the server has opened this route itself, the host does resolve on that node
+    has_opened_route = any(is_dialled(node, target) for node, target in _ends(cluster, name, route))
+    return not has_opened_route
 
 
 def _is_edited_on_this_host(cluster: Cluster, node: Node) -> bool:

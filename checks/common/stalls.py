@@ -48,16 +48,16 @@ def _stalls_in_log(
     log: Log,
     seconds: float,
 ) -> _Stalls:
-    """Find the recent stalls of ``node`` in a log of ``log_node``, which can be the same node.
+    """Find the stalls (pauses of the process) of ``node`` in the last ``seconds``, in a log of ``log_node``.
 
-    When a stall ends, all timers of the server expire together. So its own log shows a silence, and then that it loses
-    streams and wins others at once. A peer that has just taken over streams loses some too, and may name the server as
-    the new meta leader.
+    That can be the same node. Each line that says that a stream has lost its quorum may mark the end of a stall. It
+    counts if the lines around it confirm that. A stall that the server's own log shows is long: it lasted 10 s or more.
     """
     if not log.history:
         return _Stalls([], is_long=False)
     entries = log.history.entries
     disconnected_at = (entry.at for entry in entries if entry.peer == node.peer_name)  # as by a restart
+    # lines up to this time belong to a restart, or to a stall that is counted already
     counted_until = max(last_start(node), last_start(log_node), *disconnected_at)
     closings = [entry for entry in entries if entry.kind is EntryKind.ROUTE_CLOSED]
     peers_left_at = [closing.at for closing in closings if closing.count >= _ROUTES_OF_A_PEER]
@@ -71,24 +71,46 @@ def _stalls_in_log(
         # A peer that shuts down hands over its streams, which looks the same. But its routes close right afterwards.
         if any(0 < left_at - lost_at < _SHUTDOWN_SECONDS for left_at in peers_left_at):
             continue
-        nearby = [entry for entry in entries if entry.until > lost_at - timing.ELECTION_TIMEOUT_MAX]
-        just_before = [entry for entry in nearby if entry.at < lost_at - timing.HEARTBEAT]
-        elections = [entry for entry in nearby if entry.kind in _ELECTED and abs(entry.at - lost_at) < _AT_ONCE_SECONDS]
-        won_several = len(elections) > 1 and any(election.stream for election in elections)
-        is_seen_by_itself = log_node is node and not just_before and won_several
-        took_over_streams = any(entry.stream for entry in just_before)
-        is_seen_by_peer = took_over_streams and any(election.about == node.peer_name for election in elections)
-        if is_seen_by_itself or is_seen_by_peer:
+        signs = _stall_signs(log, lost_at, node.peer_name)
+        is_seen_by_itself = log_node is node and signs.of_own_server
+        if is_seen_by_itself or signs.of_peer:
             end_times.append(lost_at)
             counted_until = lost_at
             is_long |= is_seen_by_itself
     return _Stalls(end_times, is_long)
 
 
+class _StallSigns(NamedTuple):
+    """Whose stall the lines around a loss of quorum suggest: that of the logging server, or that of a given peer."""
+
+    of_own_server: bool
+    of_peer: bool
+
+
+def _stall_signs(log: Log, lost_at: float, peer_name: str) -> _StallSigns:
+    """Tell whether the lines of a log around a stream's loss of quorum at ``lost_at`` show the end of a stall.
+
+    When a stall ends, all timers of the stalled server expire together. So its own log shows a silence, and then that
+    it wins several elections at once. Another server has taken over streams just before, and names the stalled server,
+    ``peer_name``, as the new meta leader.
+    """
+    entries = log.history.entries if log.history else ()
+    nearby = [entry for entry in entries if entry.until > lost_at - timing.ELECTION_TIMEOUT_MAX]
+    just_before = [entry for entry in nearby if entry.at < lost_at - timing.HEARTBEAT]
+    elections = [entry for entry in nearby if entry.kind in _ELECTED and abs(entry.at - lost_at) < _AT_ONCE_SECONDS]
+    was_silent = not just_before
+    won_several = len(elections) > 1 and any(election.stream for election in elections)
+    took_over_streams = any(entry.stream for entry in just_before)
+    names_peer_as_leader = any(election.about == peer_name for election in elections)
+    return _StallSigns(of_own_server=was_silent and won_several, of_peer=took_over_streams and names_peer_as_leader)
+
+
 def delays(cluster: Cluster, node: Node) -> tuple[float, float]:
     """Return the seconds by which a server responded later than the others, in the first and in the second sample.
 
-    The first value is 0 if it is less than a second. The second value is 0 if there is only one sample.
+    The first value is the larger of two delays: that of its answers to route pings, and that of its greeting to the
+    doctor. It is 0 if it is less than a second. The second value uses only the greeting, and is 0 if there is only
+    one sample.
     """
     first_sample = earlier_sample(cluster) if isinstance(cluster.earlier, Seen) else cluster
     node_then = node_of(first_sample, node.name)

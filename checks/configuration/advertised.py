@@ -36,7 +36,7 @@ from ..remedies.commands import edit
 _Address = tuple[str, int | None]
 """A host, and its port if that is known."""
 
-_OWN_ADDRESS = "the node's own address"
+_UNKNOWN_OWN_ADDRESS = "the node's own address"
 """The expected value in the evidence if the doctor does not know the right address."""
 
 
@@ -70,6 +70,7 @@ def advertise_address(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: the greeting of each server (`nc HOST PORT`) lists the addresses of all nodes in connect_urls.
     """
+    # this only yields a gap for each node whose settings are unknown
     yield from require(cluster, lambda node: node.configured("client_advertise", "cluster.advertise"))
     yield from _check_client_addresses(cluster)
     yield from _check_route_addresses(cluster)
@@ -88,7 +89,7 @@ def _check_client_addresses(cluster: Cluster) -> Iterator[Finding]:
         belongs_to_another_node = len(owners) == 1 and owners[0] != node.name
         if belongs_to_another_node:
             right_addresses = (format_address(host, port) for host, port in addresses_by_node[node.name] if port)
-            expected = next(right_addresses, _OWN_ADDRESS)
+            expected = next(right_addresses, _UNKNOWN_OWN_ADDRESS)
             entry = EvidenceEntry(node.name, advertised.where, expected, advertised.text)
             evidence_by_owner_and_address.setdefault((owners[0], advertised.text), []).append(entry)
     for (owner, address_text), entries in sorted(evidence_by_owner_and_address.items()):
@@ -115,6 +116,7 @@ def _foreign_client_address_finding(owner: str, address: str, entries: list[Evid
 
 def _check_route_addresses(cluster: Cluster) -> Iterator[Finding]:
     """Yield a finding for each address that several nodes have in cluster.advertise."""
+    # an entry has the node as `source`, its own address as `expected`, and the advertised one as `actual`
     groups = _route_evidence_by_address(cluster).values()
     for entries in sorted(groups, key=lambda group: group[0].source):
         # the node that listens on the address is right to advertise it
@@ -140,21 +142,24 @@ def _route_evidence_by_address(cluster: Cluster) -> dict[_Address, list[Evidence
             continue
         default_port = block.listen.port if block.listen else None
         address = _parse_address(block.advertise.value, default_port)
-        expected = f"{block.listen.host}:{block.listen.port}" if block.listen and block.listen.host else _OWN_ADDRESS
+        expected = (
+            f"{block.listen.host}:{block.listen.port}" if block.listen and block.listen.host else _UNKNOWN_OWN_ADDRESS
+        )
         entry = EvidenceEntry(node.name, block.advertise.where, expected, block.advertise.value)
         by_address.setdefault(address, []).append(entry)
     return by_address
 
 
 def _advertise_own_address_remedy(key: str, entries: list[EvidenceEntry]) -> Remedy:
-    """Return the remedy that sets ``key`` on the node of each entry to the address that the entry expects.
+    """Return the remedy that sets ``key`` in nats.config to each node's own address.
 
-    Where the doctor does not know that address, the operator must enter it.
+    In each evidence entry, ``source`` is the node and ``expected`` is its right address. Where the doctor does not
+    know that address, the change has no value, and the operator must enter it.
     """
     changes: dict[str, tuple[SettingChange]] = {}
     known_addresses = []
     for entry in entries:
-        if entry.expected == _OWN_ADDRESS:
+        if entry.expected == _UNKNOWN_OWN_ADDRESS:
             changes[entry.source] = (SettingChange(key),)
         else:
             changes[entry.source] = (SettingChange(key, "set", entry.expected),)

@@ -104,9 +104,10 @@ def setting_dropped(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         separating_keys = {setting.key for setting in separating_settings(cluster, node)}
         for setting in dropped_settings(cluster, node):
-            separates_node = setting.key in separating_keys  # CF014 reports that
-            is_whole_file = setting.key == setting.file  # CF001
-            is_of_other_identity = setting.block == "identity" and node.name in nodes_with_foreign_files  # ID008
+            separates_node = setting.key in separating_keys  # CF014 reports an edit that cuts a node off its cluster
+            is_whole_file = setting.key == setting.file  # CF001 reports an unusable file
+            # ID008 reports a node whose files have another identity than its data
+            is_of_other_identity = setting.block == "identity" and node.name in nodes_with_foreign_files
             if not (separates_node or is_whole_file or is_of_other_identity):
                 lost_at_next_start.setdefault(setting.key, {})[node.name] = setting
         for setting in lost_at_last_start(node):
@@ -120,7 +121,8 @@ def setting_dropped(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _pending_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
     """Return the finding for a setting that running nodes will lose at their next start. ``settings`` are by node.
 
-    It is an error if a value in use was removed, and a warning otherwise.
+    ``in_use`` is the value of the running server, and ``written`` the one in the edited file. The finding is an
+    error if a value in use was removed, and a warning otherwise.
     """
     first_node, first_setting = next(iter(settings.items()))
     was_removed = first_setting.in_use and not first_setting.written
@@ -133,15 +135,20 @@ def _pending_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, Dro
         remedies=(_put_back_remedy(key, settings), _keep_edit_remedy(settings)),
         severity=Severity.ERROR if was_removed else None,
     )
-    finding = _as_root_cause(cluster, finding, first_setting)
-    if first_setting.block == "identity":
+    finding = _as_root_cause(cluster, finding, first_setting)  # it may explain other findings about the same edit
+    is_identity_in_symphony_config = first_setting.block == "identity"
+    if is_identity_in_symphony_config:
         # a pod that has started with this file already may be crashing because of it
         return _with_failed_pods(cluster, finding, first_node)
     return finding
 
 
 def _pending_loss_title(key: str, settings: Mapping[str, DroppedSetting]) -> str:
-    """Describe the edit that has taken ``key`` away from the nodes in ``settings``."""
+    """Describe the edit that has taken ``key`` away from the nodes in ``settings``, which are by node.
+
+    ``in_use`` is the value of the running server, and ``written`` the one in the file, if any. The blocks "network"
+    and "identity" are in symphony.config; all others are in nats.config.
+    """
     first_setting = next(iter(settings.values()))
     names = listing(settings)
     written = first_setting.written
@@ -164,6 +171,7 @@ def _with_failed_pods(cluster: Cluster, finding: Finding, running_node: str) -> 
 
     If there are such pods, the finding becomes an error, and explains why their servers are absent.
     """
+    # the ConfigMap or Secret that provides the file, if any
     origin = origin_of(cluster.node(running_node), "symphony.config")
     failed_nodes = []
     for node, pod in pods_of(cluster):
@@ -178,14 +186,16 @@ def _with_failed_pods(cluster: Cluster, finding: Finding, running_node: str) -> 
         detail=f"{finding.detail} The container of {listing(failed_nodes)} has the same file, and keeps ending.",
         nodes=(*finding.nodes, *failed_nodes),
         severity=Severity.ERROR,
-        explains=(*finding.explains, *OF_ABSENT_SERVER),
+        explains=(*finding.explains, *OF_ABSENT_SERVER),  # the checks that report the symptoms of a stopped server
     )
 
 
 def _effective_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
     """Return the error for a setting that nodes have lost at their last start. ``settings`` are by node.
 
-    The log shows two such losses: the directory of the account JWTs was changed, or the WebSocket port was removed.
+    ``in_use`` is the value of the previous run, and ``written`` the one in the file, if any. The log shows two such
+    losses: the directory of the account JWTs was changed (the file has a new value), or the WebSocket port was
+    removed (it has none).
     """
     first_setting = next(iter(settings.values()))
     names = listing(settings)
@@ -243,7 +253,7 @@ def _put_back_remedy(key: str, settings: Mapping[str, DroppedSetting]) -> Remedy
     values = {setting.in_use for setting in settings.values()}
     value_text = values.pop() if len(values) == 1 else "the value in use"
     remedy = Remedy(f"Set {key} back to {value_text} in nats.config on {listing(settings)}", edits)
-    return with_action(remedy, is_choice=True)
+    return with_action(remedy, is_choice=True)  # `fix` can make these edits, but only if the operator selects them
 
 
 def _restore_earlier_version_remedy(key: str, setting: DroppedSetting, nodes: Collection[str]) -> Remedy:

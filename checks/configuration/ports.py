@@ -204,7 +204,8 @@ def _clash_finding(cluster: Cluster, number: int, port_by_node: dict[str, _Port]
         ),
         remedies=_end_clash_remedy(cluster, number, port_by_node, used_numbers),
     )
-    # the route ports tell which address is which node, so the routes and the number of nodes cannot be judged
+    # The route ports tell which address is which node. So their clash explains the findings on a missing route
+    # (RT002) and on an even number of nodes (QU003).
     return replace(finding, explains=("RT002", "QU003")) if purposes == ["route"] else finding
 
 

@@ -76,13 +76,15 @@ def _outdated_issuer(node: Node) -> EvidenceEntry | None:
 
 
 def _was_only_rewritten(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a symphony.config was probably written again without a change.
+    """Tell whether a node's symphony.config was probably written again without a change.
 
-    It was if another node has had the same settings since before this node started.
+    All nodes of a healthy cluster share most settings. So if another node's file has the same ones, and was written
+    before this node started, this node has probably started with them too.
     """
     config = node.symphony_config.get()
     if config.was_repaired:
         return False  # a repair makes the files equal, too
+    # the hosts' clocks can differ, so `started` and `written` are both converted to the doctor's clock
     started = (started_at(node) or 0.0) - clock_offset(node)
     for other in cluster.nodes:
         written = written_by_own_clock(other, _FILE)
@@ -117,7 +119,8 @@ def _newer_files_finding(nodes: list[Node]) -> Finding:
     names = tuple(node.name for node in nodes)
     has_system_access = all(isinstance(node.jetstream, Seen) for node in nodes)
     access_options = () if has_system_access else ("--system-key",)
-    # the options follow the names, so `restart` cannot take a name that looks like an option
+    # The doctor's `restart` would mistake a name such as "-a" for an option, and `--` cannot protect it because real
+    # options follow the names. Such nodes get the plain commands that restart the service.
     has_name_like_option = any(name.startswith("-") for name in names)
     steps = restart_commands(names) if has_name_like_option else (Doctor("restart", (*names, *access_options)),)
     remedy = Remedy(f"Restart Symphony on {listing(names)}", steps, Risk.DISRUPTIVE, condition="you changed a setting")

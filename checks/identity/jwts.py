@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     Mapping,
     Missing,
     NatsConfig,
+    Node,
     OperatorIdentity,
     Remedy,
     RequestEffect,
@@ -130,7 +131,7 @@ def _invalid_jwts(config: NatsConfig) -> Iterator[_InvalidJwt]:
     for located in config.operators:
         token = located.value
         if _was_not_read(token):
-            continue
+            continue  # its file is not here, which does not make the JWT invalid
         flaw = operator_flaw(token)
         if flaw is not None:
             key = token.subject if isinstance(token, Token) else "operator"
@@ -176,9 +177,10 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     if isinstance(cluster.credentials, Seen):
         yield from _credentials_expiry_findings(cluster.credentials.value, cluster.observed_at, soon_days)
         yield from _refused_credentials_findings(cluster, cluster.credentials.value)
-    elif not cluster.credentials.is_absence:
+    elif not cluster.credentials.is_absence:  # credentials were given, but could not be read
         yield Gap(None, cluster.credentials)
 
+    # both by the key of the operator or account; `places` has where each node's copy was read
     tokens, places = _jwts_in_use(cluster, operators, claims)
     for key in sorted(tokens):
         token = tokens[key]
@@ -243,7 +245,7 @@ def _renew_account(cluster: Cluster, token: Token, key: str) -> Remedy:
     is_not_valid_yet = token.not_before is not None and token.not_before > cluster.observed_at
     change = "so that it is valid from now on" if is_not_valid_yet else "with a later expiry"
     title = f"Reissue the account's JWT {change}, save it as {key}.jwt, and push it to all servers"
-    # a new JWT needs no forced rewrite, which the first command is for
+    # only the last command pushes the JWT; the one before forces the resolvers to rewrite an unchanged JWT
     *_, push = push_commands(f"{key}.jwt")
 
     has_expired = token.expires_at is not None and token.expires_at <= cluster.observed_at
@@ -251,9 +253,13 @@ def _renew_account(cluster: Cluster, token: Token, key: str) -> Remedy:
     if not has_expired or not running:
         return Remedy(title, (push,), Risk.SAFE)
     # unhealthy nodes restart first, because what they lack would hold up the restart of the others
-    running.sort(key=lambda node: isinstance(node.health, Missing) or node.health.value.ok)
+    running.sort(key=_is_healthy_or_unknown)
     restarts = restart_commands(tuple(node.name for node in running), wait=WAIT_UP)
     return Remedy(title, (push, *restarts), Risk.DISRUPTIVE, follow_ups=("Restart each node, one at a time",))
+
+
+def _is_healthy_or_unknown(node: Node) -> bool:
+    return isinstance(node.health, Missing) or node.health.value.ok
 
 
 def _has_renewed_operator(cluster: Cluster, name: str, in_use: Token) -> bool:
@@ -311,7 +317,8 @@ def _credentials_expiry_findings(
             continue
         severity, state = problem
         lifetime = (token.expires_at or 0) - (token.issued_at or 0)
-        if severity is Severity.WARNING and lifetime <= soon_days * DAY:
+        expires_soon = severity is Severity.WARNING
+        if expires_soon and lifetime <= soon_days * DAY:
             continue  # a short-lived JWT always expires soon, and is renewed regularly
         yield _credentials_finding(
             located,

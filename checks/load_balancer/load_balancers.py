@@ -78,13 +78,14 @@ def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
         pool = placed.pool
         active_addresses = addresses(server for server in pool.servers if not (server.backup or server.unused))
         has_several_servers = len(active_addresses) > 1
+        # `open_ended` is the reason why the pool may have more servers than the file lists, or empty
         may_distribute = has_several_servers or bool(pool.open_ended)
         if isinstance(pool.affinity, Seen) or not may_distribute:
             continue
         if not pool.affinity.is_absence:
-            yield Gap(None, pool.affinity)
+            yield Gap(None, pool.affinity)  # it is unknown whether the pool has affinity
         elif not has_several_servers:
-            yield Gap(None, Missing(State.UNREADABLE, pool.open_ended))
+            yield Gap(None, Missing(State.UNREADABLE, pool.open_ended))  # it is unknown whether it needs affinity
         else:
             yield _no_affinity(placed, pool.affinity)
 
@@ -94,9 +95,10 @@ def _no_affinity(placed: PoolInFile, affinity: Missing) -> Finding:
     pool = placed.pool
     line = _AFFINITY[placed.program]
     if placed.program == "nginx" and any(forwarding.layer is Layer.TCP for forwarding in pool.used_by):
-        line = "hash $remote_addr consistent"
+        line = "hash $remote_addr consistent"  # the stream module of nginx has no ip_hash
     instruction = f"add `{line}` to keep each client on one node"
-    if placed.program == LABELS:
+    is_traefik_by_container_labels = placed.program == LABELS
+    if is_traefik_by_container_labels:
         # Traefik ignores a service while its labels differ between containers, as they do until the last is new
         instruction += ", and give the service and its router new names, so that the old ones serve until then"
     where = affinity.where or pool.where
@@ -144,11 +146,13 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
             why = f"no server in {placed.path} forwards to {placed.pool.title}"
             yield Gap(None, Missing(State.ABSENT, why, placed.pool.where))
         for forwarding in _over_http(placed):
+            # obstacles are the wrong or missing lines that keep a handshake from reaching the node
             if isinstance(forwarding.obstacles, Missing):
                 yield Gap(None, forwarding.obstacles)
             elif forwarding.obstacles.value:
                 yield _no_upgrade(placed, forwarding, forwarding.obstacles.value)
         for forwarding in placed.pool.used_by:
+            # TLS or a PROXY header toward nodes that do not expect it
             yield from unexpected(cluster, Service.WEBSOCKET, placed, forwarding)
     if any(_over_http(placed) for placed in pools):
         yield from _same_origin(cluster)
@@ -179,7 +183,11 @@ def _over_http(placed: PoolInFile) -> list[Forwarding]:
 
 
 def _no_upgrade(placed: PoolInFile, forwarding: Forwarding, faults: tuple[Obstacle, ...]) -> Finding:
-    """Return the finding for a place that breaks WebSocket handshakes, by its headers or by its version of HTTP."""
+    """Return the finding for a place in a load balancer that breaks WebSocket handshakes.
+
+    Each of ``faults`` is a wrong or missing line: about a header, or about the version of HTTP. In HAProxy the
+    faults are rules to remove; otherwise they are directives to add.
+    """
     if placed.program == "HAProxy":
         instruction = f"remove the rules that change the handshake ({listing(fault.actual for fault in faults)})"
     else:
@@ -231,9 +239,10 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _forwards_as_http(placed, over_http)
             continue  # TLS and the PROXY protocol matter only once the pool is forwarded as TCP
         for forwarding in placed.pool.used_by:
-            if finding := ended_tls(cluster, placed, forwarding):
+            if finding := ended_tls(cluster, placed, forwarding):  # the load balancer terminates the clients' TLS
                 yield finding
             else:
+                # TLS or a PROXY header toward nodes that do not expect it
                 yield from unexpected(cluster, Service.NATS, placed, forwarding)
 
 

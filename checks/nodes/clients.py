@@ -57,8 +57,8 @@ _LIMITS = {
 }
 """By the reason of the server: what exceeds a limit, and its names in a JWT and in nats.config."""
 
-_CLOSED = replace(report("connections", "--state", "closed"), heading="Show these clients")
-_FASTER = "Restart the client if it hangs, or make it read faster, or share its work in a queue group"
+_SHOW_CLOSED_CONNECTIONS = replace(report("connections", "--state", "closed"), heading="Show these clients")
+_READ_FASTER_ADVICE = "Restart the client if it hangs, or make it read faster, or share its work in a queue group"
 _DAY = 86_400
 
 
@@ -131,7 +131,7 @@ def _refused_clients_finding(cause: _Cause, clients: list[tuple[str, LostClient]
     names = listing(dict.fromkeys(_name(client) for _, client in clients), 3)
     hosts = listing(dict.fromkeys(client.host for _, client in clients), 3)
     _, first_client = clients[0]
-    exceed_limit = first_client.reason in _LIMITS
+    exceed_limit = first_client.reason in _LIMITS  # all have the same cause; the others are refused logins
     effect = "The servers disconnect them again and again" if exceed_limit else "Their recent logins failed"
     return node_finding(
         title=f"{cause.before_names}{names}{cause.after_names}",
@@ -142,7 +142,7 @@ def _refused_clients_finding(cause: _Cause, clients: list[tuple[str, LostClient]
             EvidenceEntry(node, "CONNZ", "clients that stay connected", f"{_name(client)}: {client.reason}")
             for node, client in clients[:10]
         ),
-        remedies=Remedy(cause.change, (_CLOSED,)),
+        remedies=Remedy(cause.change, (_SHOW_CLOSED_CONNECTIONS,)),
     )
 
 
@@ -190,7 +190,7 @@ _HANDSHAKES = {
 }
 """By the reason in the log, the title and what to do."""
 
-_APPEND = Remedy(
+_APPEND_INTERMEDIATE_REMEDY = Remedy(
     "Append the intermediate certificate to cert_file", (), condition="an intermediate CA signed the certificate"
 )
 
@@ -240,15 +240,15 @@ def _handshakes_finding(cluster: Cluster, reason: str, events_by_node: dict[str,
     If the clients do not trust a certificate, the finding names its issuer. The cause can then also be a missing
     intermediate certificate.
     """
-    title, change = _HANDSHAKES[reason]
+    title, change = _HANDSHAKES[reason]  # the title has a placeholder for the nodes
     hosts = listing(dict.fromkeys(event.peer for event in chain.from_iterable(events_by_node.values())), 3)
     detail = f"Their recent TLS handshakes failed. These clients are at {hosts}."
-    remedy = Remedy(change, (_CLOSED,))
+    remedy = Remedy(change, (_SHOW_CLOSED_CONNECTIONS,))
     remedies = [remedy]
     if reason == "untrusted":
         certificates = list(_client_port_certificates(cluster, events_by_node))
         if any(certificate.chain and certificate.chain.may_lack_intermediate for certificate in certificates):
-            remedies = [_APPEND, replace(remedy, is_alternative=True)]
+            remedies = [_APPEND_INTERMEDIATE_REMEDY, replace(remedy, is_alternative=True)]
         if issuers := dict.fromkeys(certificate.issuer for certificate in certificates):
             detail += f" {listing(issuers)} signed the certificate."
     evidence: list[EvidenceEntry] = []
@@ -370,14 +370,15 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
     drops_by_node = _dropped_clients(cluster)
     # a client reconnects to any node, so its drops are added over all of them
     total_drops = sum((drops.counts for drops in drops_by_node.values()), Counter[str]())
-    often_dropped = {client for client, count in total_drops.items() if count > most_per_day}
+    often_dropped_clients = {client for client, count in total_drops.items() if count > most_per_day}
     for node, drops in drops_by_node.items():
         server = servers.get(node)
         if server is not None and _has_many_slow_consumers(cluster, server.value, most_per_day):
             yield _slow_consumers_finding(cluster, node, drops, server, most_per_day)
-        elif often_dropped & drops.counts.keys():
-            yield _slow_consumers_finding(cluster, node, drops, None, most_per_day)
-    yield from _backlogs(cluster, often_dropped)
+        elif often_dropped_clients & drops.counts.keys():
+            # the server's own counter is not too high, so the finding names only the clients
+            yield _slow_consumers_finding(cluster, node, drops, server=None, most_per_day=most_per_day)
+    yield from _backlogs(cluster, often_dropped_clients)
 
 
 class _Drops(NamedTuple):
@@ -396,9 +397,10 @@ def _has_many_slow_consumers(cluster: Cluster, server: Server, most_per_day: flo
 def _slow_consumers_finding(
     cluster: Cluster, node: str, drops: _Drops, server: Seen[Server] | None, most_per_day: float
 ) -> Finding:
-    """Return the finding for a node that disconnects slow clients.
+    """Return the finding for a node that disconnects slow clients. ``drops`` counts the last day's, by client.
 
-    ``server`` is given if its own counter of slow consumers is too high. The finding then states that number.
+    ``server`` is given only if its own counter of slow consumers exceeds ``most_per_day``. The title and the
+    evidence then also state that number, which counts from the server's start and includes routes.
     """
     expected = f"at most {most_per_day:g} a day"
     evidence = [
@@ -416,7 +418,7 @@ def _slow_consumers_finding(
         evidence.insert(0, EvidenceEntry(node, server.where, expected, f"{count}{including_routes}"))
     if drops.counts:
         title += f": {listing(dict(drops.counts.most_common()), 2)}"
-    advice = _FASTER if drops.counts else "Identify the slow clients in the log"
+    advice = _READ_FASTER_ADVICE if drops.counts else "Identify the slow clients in the log"
     return node_finding(
         title=title,
         detail=f"The server disconnected them because they read too slowly{including_routes}.",
@@ -441,11 +443,12 @@ def _dropped_clients(cluster: Cluster) -> dict[str, _Drops]:
 
 
 def _backlogs(cluster: Cluster, reported_clients: set[str]) -> Iterator[Finding | Gap]:
-    """Report clients whose backlog has not shrunk, and still contains messages of the earlier sample.
+    """Report clients whose backlog of pending bytes has not shrunk, and still contains messages of the earlier sample.
 
     With a single sample, a backlog is only a gap. ``reported_clients`` have a finding already, and get no second one.
     """
     earlier_loads = _client_loads(earlier_sample(cluster))
+    # by node and by the number of the connection
     earlier_backlogs = {(node, load.number): load for node, load in earlier_loads if load.pending_bytes}
     findings_by_client = {}
     for node, load in _client_loads(cluster):
@@ -453,16 +456,22 @@ def _backlogs(cluster: Cluster, reported_clients: set[str]) -> Iterator[Finding 
         earlier = earlier_backlogs.get((node, load.number))
         if load.pending_bytes and isinstance(cluster.earlier, Missing):
             yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"{client} has a backlog"))
-        elif earlier and load.pending_bytes >= max(earlier.pending_bytes, load.sent_bytes - earlier.sent_bytes):
+        elif earlier and _is_backlog_stuck(earlier, load):
             name = load.name or "a client"
             findings_by_client[client] = node_finding(
                 title=f"{node} has a backlog of {size_words(load.pending_bytes)} for {client}",
                 detail="The client reads too slowly. Its messages are late, and the server may disconnect it.",
                 subject=Subject("setting", f"backlog of {name} at {load.host}", load.account or None),
                 evidence=EvidenceEntry(node, "CONNZ", "no backlog", f"{load.pending_bytes:,} pending bytes"),
-                remedies=Remedy(_FASTER, ()),
+                remedies=Remedy(_READ_FASTER_ADVICE, ()),
             )
     yield from (finding for client, finding in findings_by_client.items() if client not in reported_clients)
+
+
+def _is_backlog_stuck(earlier: ClientLoad, later: ClientLoad) -> bool:
+    """Tell whether a connection's backlog has not shrunk, and holds at least all bytes sent between the samples."""
+    sent_between_samples = later.sent_bytes - earlier.sent_bytes
+    return later.pending_bytes >= max(earlier.pending_bytes, sent_between_samples)
 
 
 @check(

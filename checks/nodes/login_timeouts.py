@@ -82,7 +82,7 @@ def _timeouts_finding(
     for address, connections in timeouts_by_address:
         count_by_node.update(address.nodes[connection] for connection in connections)
         lifetimes += (connection.lifetime for connection in connections)
-    timeout = max(1, round(median(lifetimes)))
+    timeout = max(1, round(median(lifetimes)))  # such a connection lives as long as the server waits for its login
     new_timeout = 5 * timeout
     hosts = listing(dict.fromkeys(address.host for address, _ in timeouts_by_address), 3)
     clients = "Browsers" if all(address.is_websocket for address, _ in timeouts_by_address) else "Clients"
@@ -105,9 +105,11 @@ def _timed_out_logins(address: ClientAddress, since: float) -> list[ClientConnec
 
     Return none if they are rare among its logins, or if they do not come from real clients.
     """
+    # the keys of `address.nodes` are the connections from this address
     recent = [connection for connection in address.nodes if connection.ended_at >= since]
     recent.sort(key=lambda connection: connection.started_at)
     timed_out = [connection for connection in recent if connection.ending is Ending.LOGIN_TIMEOUT]
+    # a connection has a program only if its client has sent CONNECT
     logged_in = [
         connection
         for connection in recent

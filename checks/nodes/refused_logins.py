@@ -117,30 +117,33 @@ def _subject_name(login: RefusedLogin) -> str:
 def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) -> Finding:
     """Return the finding for logins that some nodes refused with the same error.
 
-    A limit of connections is an error, because it also keeps other clients out. A refused user that a seed has
-    signed is information, and any other refusal is a warning.
+    A limit of connections is an error, because it also keeps other clients out. A refused user that the doctor has
+    signed with a seed from symphony.config is information, and any other refusal is a warning.
     """
     login_by_node = {node.name: login for node, login in refusals}
     names = sorted(login_by_node)
-    login = login_by_node[names[0]]
+    login = login_by_node[names[0]]  # the error is the same, so one login stands for all
     nodes_refuse = f"{listing(names)} {verb(len(names), 'refuses', 'refuse')}"
     error = login.refusal.detail
+    # the defaults come from the table of known NATS errors; two of the cases below have a better remedy or detail
     known_error = exact_error(error)
     detail = f"{known_error.cause}." if known_error else "The doctor does not know the cause of this error."
     remedies = [advised(known_error.advice)] if known_error else []
-    severity = Severity.ERROR
     claims: tuple[Claim, ...] = ()
+    is_server_limit = login.refusal.reason is Reason.TOO_MANY_CLIENTS
     if _is_account_limit(login):
         account = f"account {account_words(cluster, login.account)}" if login.account else "the doctor's account"
         title = f"{nodes_refuse} new clients of {account}: {error}"
-    elif login.refusal.reason is Reason.TOO_MANY_CLIENTS:
+        severity = Severity.ERROR
+    elif is_server_limit:
         title = f"{nodes_refuse} new clients: {error}"
+        severity = Severity.ERROR
         remedies = list(_make_room(refusals, names))
         claims = (Claim(ClaimKind.LOGIN_FAILS, tuple(names)),)
     elif login.refusal.reason is Reason.IDENTITY_REFUSED:
         title = f"{nodes_refuse} a user that a seed in symphony.config has signed"
-        detail = "The servers may use another JWT of its account than the files contain, or an auth callout."
         severity = Severity.INFO
+        detail = "The servers may use another JWT of its account than the files contain, or an auth callout."
     else:
         title = f"{nodes_refuse} the login of the doctor: {error}"
         severity = Severity.WARNING
@@ -152,7 +155,7 @@ def _refusal_finding(cluster: Cluster, subject: Subject, refusals: _Refusals) ->
         remedies=remedies or check_log(names, 200, "for the reason"),
         severity=severity,
         claims=claims,
-        is_independent=login.refusal.reason is Reason.TOO_MANY_CLIENTS,
+        is_independent=is_server_limit,  # no other finding explains it
     )
 
 

@@ -57,7 +57,7 @@ _UNUSABLE_FILES = ("CF001", "CF006", "CF007", "CF015", "ID005", "RT004", "JS037"
 
 _DEADLOCK = on_same_node("K8008", severity=Severity.ERROR)
 
-_OF_FAILING_POD = (*OF_ABSENT_SERVER, "K8013", "K8017")
+_SYMPTOMS_OF_FAILING_POD = (*OF_ABSENT_SERVER, "K8013", "K8017")
 
 _UNITS = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9, "Ki": 2**10, "Mi": 2**20, "Gi": 2**30}
 _MIN_MEMORY_BYTES = 256 * 2**20
@@ -130,9 +130,11 @@ def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tu
             for node, _ in killed
         ),
         remedies=_raise_memory_limit(cluster, stateful_set),
-        severity=None if is_any_down else Severity.WARNING,
+        severity=None if is_any_down else Severity.WARNING,  # None keeps the check's own severity
     )
-    return replace(finding, explains=_OF_FAILING_POD if is_any_down else ("K8001",), is_independent=True)
+    # if the pods run again, the kill explains only K8001, which reports the restart of a container
+    explained_checks = _SYMPTOMS_OF_FAILING_POD if is_any_down else ("K8001",)
+    return replace(finding, explains=explained_checks, is_independent=True)
 
 
 def _raise_memory_limit(cluster: Cluster, stateful_set: StatefulSet) -> Remedy:
@@ -192,9 +194,10 @@ def _stuck_rollout(
         evidence=(EvidenceEntry(node.name, node.pod.where, "a ready pod", _state_of(node, pod)) for node, pod in stuck),
         remedies=(undo, Remedy("Find out what the pod lacks, and correct the template", (describe_container(pod),))),
     )
-    if FILE_FIELDS.isdisjoint(rollout.changed_fields):
-        return replace(finding, explains=_OF_FAILING_POD)
-    return replace(finding, explains=(*_OF_FAILING_POD, *_UNUSABLE_FILES))
+    has_changed_files = not FILE_FIELDS.isdisjoint(rollout.changed_fields)
+    if not has_changed_files:
+        return replace(finding, explains=_SYMPTOMS_OF_FAILING_POD)
+    return replace(finding, explains=(*_SYMPTOMS_OF_FAILING_POD, *_UNUSABLE_FILES))
 
 
 def _state_of(node: Node, pod: Pod) -> str:
@@ -254,7 +257,7 @@ def _outdated_pods_finding(
     fields = list(dict.fromkeys(chain.from_iterable(fields_by_node.values())))
 
     def replacement_rank(name: str) -> tuple[bool, bool]:
-        waits_for_other_pod = bool(pod_awaited_before(cluster, name))
+        waits_for_other_pod = bool(pod_awaited_before(cluster, name))  # such a pod comes after the one it waits for
         # nodes that are down come first, because the others may need them for their quorum
         return waits_for_other_pod, node_of(cluster, name).is_up
 
@@ -272,7 +275,7 @@ def _outdated_pods_finding(
         remedies=replace(restart_in_order, title=f"Replace {verb(count, 'the pod', 'the pods, one at a time')}"),
     )
     file_symptoms = () if FILE_FIELDS.isdisjoint(fields) else _UNUSABLE_FILES
-    return replace(finding, explains=(*_OF_FAILING_POD, *file_symptoms))
+    return replace(finding, explains=(*_SYMPTOMS_OF_FAILING_POD, *file_symptoms))
 
 
 def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod: Pod) -> tuple[str, ...]:
@@ -283,7 +286,8 @@ def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod
     """
     if not pod.is_outdated:
         return ()
-    # without the revisions, the two usual corrections are still known
+    # `outdated_fields` needs the StatefulSet's revisions. The memory limit and the readiness probe, the two usual
+    # corrections, are compared directly, so that they are found without these.
     if ran_out_of_memory(cluster, pod):
         return ("resources.limits.memory",) if pod.memory_limit != stateful_set.memory_limit else ()
     if fails_to_run(cluster, node, pod):
@@ -348,6 +352,7 @@ def pod_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
         evidence=EvidenceEntry(first_node, place_of(stateful_set), listing(missing_pods), "no such pod"),
         remedies=remedy,
     )
+    # the symptoms of a missing node: quorum lost or at risk, node down, route errors, and a pod that is not ready
     yield replace(finding, explains=("QU001", "QU002", "QU004", "RT003", "LG004", "K8017"))
 
 

@@ -105,13 +105,16 @@ def _only_isolated_node(up: list[Node], disconnected_pairs: list[tuple[Node, Nod
 
 
 def _missing_routes_finding(cluster: Cluster, node: Node, others: list[Node]) -> Finding:
-    """Return the finding for a node without a route to one other node, or to several ``others``, which are then all.
+    """Return the finding that ``node`` has no route to ``others``: either one other node, or all of them.
 
     If the logs show why the servers cannot connect, the title names these causes, and each has its own remedy.
+    Otherwise the remedy is to test the route ports. A restart of ``node`` follows, unless that could cost the
+    quorum.
     """
     other = others[0]
     is_isolated = len(others) > 1
     failed_dials = _failed_dials(cluster, node, others)
+    # in reverse, so that the first failure with each cause provides the remedy
     remedy_by_cause = dict(dial_failure(cluster, name, dial.peer, dial.error) for name, dial in reversed(failed_dials))
     if is_isolated:
         title = f"{node.name} has no route to any other node"
@@ -122,7 +125,7 @@ def _missing_routes_finding(cluster: Cluster, node: Node, others: list[Node]) ->
     if remedy_by_cause:
         title += f": {', '.join(remedy_by_cause)}"
     remedies = list(remedy_by_cause.values()) or [_probe_route_ports(cluster, node, others)]
-    # If the other end has lost all its peers, the quorum needs this node.
+    # if the other end may have lost all its peers, the quorum needs this node, so it must not restart
     may_other_be_cut_off = not isinstance(other.routes, Seen) and not is_connected(cluster, other)
     if is_isolated or not may_other_be_cut_off:
         remedies.append(restart((node.name,), condition="the network works and the route is still missing"))
@@ -137,6 +140,7 @@ def _missing_routes_finding(cluster: Cluster, node: Node, others: list[Node]) ->
         nodes=(node.name,) if is_isolated else (node.name, other.name),
         evidence=evidence,
         remedies=remedies,
+        # earlier releases reported each route by itself, and the mutes for those subjects still apply
         former_subjects=tuple(_route_subject(node, peer) for peer in others) if is_isolated else (),
     )
 
@@ -172,17 +176,21 @@ def _failed_dial(cluster: Cluster, node: Node, other: Node) -> LogEvent | None:
     identified_hosts |= {connection.host for connection in connections_of(items_of(node.routes))}
     are_all_up = all(member.is_up for member in cluster.nodes)
 
-    def is_relevant(event: LogEvent) -> bool:
-        if event.about != UNREACHABLE:
-            return event.count >= FEWEST if event.kind is LogKind.ROUTE else event.peer == other.peer_name
-        # The log has the IP address of a host name. It is that of the other node if it cannot belong to a third one.
-        is_resolved_name = (
-            are_all_up and event.peer.endswith(port_suffixes) and host_of(event.peer) not in identified_hosts
-        )
-        return event.peer in addresses_and_hosts or is_resolved_name
+    def is_address_of_other(address: str) -> bool:
+        # The log has the IP address that a route's host name resolved to. An unknown host with the right port is the
+        # other node, unless it can belong to a third node that is not up.
+        is_resolved_name = are_all_up and address.endswith(port_suffixes) and host_of(address) not in identified_hosts
+        return address in addresses_and_hosts or is_resolved_name
+
+    def is_failed_dial_or_supersedes_one(event: LogEvent) -> bool:
+        if event.about == UNREACHABLE:
+            return is_address_of_other(event.peer)
+        if event.kind is LogKind.ROUTE:
+            return event.count >= FEWEST  # another route error, repeated too often to be a coincidence
+        return event.peer == other.peer_name
 
     events = chain.from_iterable(log.events for log in items_of(node.log))
-    last = max(filter(is_relevant, events), key=lambda event: event.last_at or 0.0, default=None)
+    last = max(filter(is_failed_dial_or_supersedes_one, events), key=lambda event: event.last_at or 0.0, default=None)
     return last if last and last.about == UNREACHABLE else None
 
 

@@ -174,7 +174,9 @@ def oidc_doubtful(cluster: Cluster) -> Iterator[Finding | Gap]:
         for doubt in _doubts(config):
             nodes_by_doubt.setdefault(doubt, []).append(node)
     for doubt, nodes in nodes_by_doubt.items():
-        setting = SettingChange(doubt.key, "set" if doubt.value else "", doubt.value)
+        # if the right value is unknown, the change has no operation, and only the remedy's title describes it
+        operation = "set" if doubt.value else ""
+        setting = SettingChange(doubt.key, operation, doubt.value)
         yield node_finding(
             title=f"{doubt.key} on {listing(nodes)} {doubt.state}",
             detail=doubt.consequence,

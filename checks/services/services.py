@@ -88,6 +88,7 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
         if seen.value.refused:
             yield _refused_finding(node, seen)
             continue
+        # a redirect or a demand to log in comes from a proxy in front of the instance, and does not show its state
         intercepted = [answer for answer in seen.value.answers if answer.status in _PROXY_STATUSES]
         for answer in intercepted:
             why = f"{seen.value.address}{answer.path} returned {answer.status} instead of the state of the instance"
@@ -129,6 +130,7 @@ def _unhealthy_finding(node: Node, seen: Seen[Ui], failures: list[UiAnswer]) -> 
         detail = "Users that the load balancer sends to this node may get an error."
         remedies = (inspection, restart((node.name,), condition="the log shows no other cause"))
     else:
+        # `words` describe the failure, or the state of the components according to the response
         reported_reason = next((failure.words[0] for failure in failures if failure.words), "")
         if "health" in by_endpoint:
             title = f"{node.name} is degraded: {reported_reason or _actual(by_endpoint['health'])}"

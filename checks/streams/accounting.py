@@ -102,17 +102,18 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
     """
     gaps = tuple(delivery_gaps(cluster))
     yield from gaps
-    readers_by_stream = _readers_by_stream(cluster)
+    readers_by_stream = _readers_by_stream(cluster)  # a reader is a consumer with its stream and its position
     earlier_readers = _readers_by_stream(earlier_sample(cluster))
     for key, readers in readers_by_stream.items():
         stream = readers[0].stream
         state = readers[0].state
         # the stream also counts the hidden consumers of mirrors, and consumers without a leader
         are_all_consumers_known = not gaps and len(readers) >= state.consumers
-        stuck_count = 0
+        stuck_count = 0  # the stored messages that are neither waiting nor in flight for any consumer
         if are_all_consumers_known:
             stuck_count = _count_stuck(readers, earlier_readers.get(key, ()), reported_at(cluster))
 
+        # with max_deliver 1, the server does not count what a consumer gives up, so only stuck messages show it
         giving_up = [
             reader for reader in readers if _count_given_up(reader) or (stuck_count and _may_hide_given_up(reader))
         ]
@@ -188,9 +189,10 @@ def _may_hide_given_up(reader: Reader) -> bool:
 def _count_stuck(readers: Sequence[Reader], earlier_readers: Sequence[Reader], now: float) -> int:
     """Return the least number of messages of a work queue or interest stream that no consumer has to deliver.
 
-    ``readers`` are all consumers of the stream. The stream and its consumers are not read at the same instant, so
-    their numbers prove something only while the stream is quiet. On a busy stream, the proof is a first message that
-    stays although every consumer is past it.
+    ``readers`` are all consumers of the stream, and ``earlier_readers`` the same in the earlier sample. The number
+    is the surplus of stored messages over those that are waiting or unacknowledged. The stream and its consumers are
+    not read at the same instant, so a surplus proves something only while the stream is quiet. On a busy stream, the
+    proof is a first message that stays although every consumer is past it in both samples.
     """
     state = readers[0].state
     if not state.messages or not retention.removes_acknowledged(state.config):
@@ -445,6 +447,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
     if not gaps:
         for stream, state in _streams_without_reader(cluster, "interest"):
             is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
+            # a stream that republishes its messages passes them on without a consumer
             if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
                 yield _discarding_finding(cluster, stream, state)
 
@@ -455,7 +458,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
         return by_key((subject_of(link.origin), link.stream) for link in links if link.is_mirror)
 
     earlier_by_consumer = earlier_deliveries(cluster)
-    for reader in deliveries(cluster):
+    for reader in deliveries(cluster):  # each consumer, with its stream and its position in it
         loss = _loss_by_limit(cluster, links, reader, earlier_by_consumer)
         if loss is not None:
             mirrors = mirrors_by_origin().get(subject_of(reader.stream), ())
@@ -481,12 +484,13 @@ def _loss_by_limit(
     Either the stream begins after the consumer's next sequence, or the consumer has skipped sequences.
     """
     state = reader.state
+    # the sequences between the consumer's last delivery and the stream's first remaining message
     removed = state.first_sequence - 1 - reader.delivery.sequence
     skipped = _count_skipped(cluster, reader, earlier_by_consumer.get(consumer_key(reader.consumer)))
     has_missed_sequences = removed > 0 or skipped > 0
     if not has_missed_sequences or not reader.consumer.is_durable:
         return None
-    setting = _removing_limit(state)
+    setting = _removing_limit(state)  # such as "max_msgs"
     if setting is None:
         return None
     if setting == "max_age" and not _has_reached_max_age(state, reported_at(cluster)):
@@ -497,7 +501,8 @@ def _loss_by_limit(
         is_overestimated = skipped > 0 and not earlier_by_consumer
         return _LossByLimit(setting, skipped, is_count_exact=not is_overestimated)
 
-    # a filter passes sequences by design. Assume that it selects the same share of removed and remaining messages
+    # A filter passes sequences by design. Assume that it selects the same share of removed and remaining messages.
+    # The expected loss is then removed * waiting / messages, which must reach a minimum.
     is_loss_probable = removed * reader.consumer.waiting >= _MIN_PROBABLE_LOSS * max(1, state.messages)
     return _LossByLimit(setting, skipped=0, is_count_exact=False) if is_loss_probable else None
 
@@ -505,12 +510,14 @@ def _loss_by_limit(
 def _count_skipped(cluster: Cluster, reader: Reader, earlier: Delivery | None) -> int:
     """Count the sequences that an active consumer, which is far behind, has passed without a delivery.
 
-    The count begins at the ``earlier`` sample. With one sample it begins at sequence 1, although the consumer may have
-    begun later.
+    Such messages were removed before the consumer reached them. Far behind means that more than half of the stream
+    is waiting. The count begins at the ``earlier`` sample. With one sample it begins at sequence 1, although the
+    consumer may have begun later.
     """
     state = reader.state
     is_far_behind = 2 * reader.consumer.waiting > state.messages
     is_new_since_earlier = earlier is None and isinstance(cluster.earlier, Seen)
+    # a consumer also passes the sequences of deleted messages, and with this policy the older values of a subject
     skips_by_design = state.deleted or reader.delivery.policy == "last_per_subject"
     if not is_far_behind or is_new_since_earlier or skips_by_design or not is_active(cluster, reader.consumer):
         return 0
@@ -574,12 +581,12 @@ def _removed_finding(cluster: Cluster, reader: Reader, loss: _LossByLimit, mirro
     first_removed = reader.delivery.sequence + 1
     last_removed = reader.state.first_sequence - 1
     count = max(0, last_removed - first_removed + 1) + loss.skipped
-    if loss.skipped:
+    if loss.skipped:  # the consumer is active, and passes sequences that were removed before it reached them
         bound = "at least "
         effect = "keeps removing messages that are waiting"
         expected = "a delivery for each sequence"
         actual = f"{loss.skipped:,} passed without one"
-    else:
+    else:  # the stream begins after the consumer's position
         bound = ""
         effect = f"removed the sequences {first_removed} to {last_removed}"
         expected = f"a first sequence of at most {first_removed}"

@@ -85,9 +85,10 @@ def mirror_differs(
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.SERVER)
     comparer = _OriginComparer(cluster, behind_seconds, young_seconds)
+    # a mirror names its origin without the account, and several accounts can have a stream of that name
     possible_origins_by_name = by_key(comparer.links.namesakes())
     for stream in cluster.streams:
-        state = retention.led_state(stream)
+        state = retention.led_state(stream)  # as its leader reports it
         has_origin = stream.config.mirror is not None or stream.config.sources
         if state is None or not has_origin:
             continue
@@ -123,7 +124,9 @@ class _OriginComparer:
     def compare(self, link: Link, state: StreamState, origin: StreamState) -> Finding | None:
         """Return the finding on the first fault of a mirror or source against its origin, or ``None``.
 
-        Both can stall. Only a mirror can also be ahead, keep removed messages, lack messages, or have other values.
+        ``state`` is that of the copying stream, and ``origin`` that of the stream it copies. Both kinds can stall.
+        Only a mirror can also be ahead, keep removed messages, lack messages, or have other values. A mirror may
+        keep more by design (an archive), or less (a cache).
         """
         if retention.removes_acknowledged(origin.config):
             return None  # the origin removes what was copied
@@ -131,6 +134,7 @@ class _OriginComparer:
             return None  # JS008 reports a replaced origin
         if link.is_mirror and self._is_ahead(link, state, origin):
             return self._ahead_finding(link, state, origin)
+        # with a start position or a narrowing filter, missing messages prove nothing
         copies_everything = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
         if copies_everything and self._is_stalled(link, state, origin):
             return self._with_size_limit(link, self._stalled_finding(link, state, origin))
@@ -143,6 +147,7 @@ class _OriginComparer:
         only_in_origin = self._count_surplus(origin, state) if copies_everything else 0
         if only_in_origin > 0 and not _is_cache(state.config, origin.config):
             return self._with_size_limit(link, self._lacks_messages_finding(link, state, origin, only_in_origin))
+        # only a user's mirror of a system bucket must have exactly the same messages
         if self._has_other_values(state, origin) and self._is_view_with_equal_counts(link, state, origin):
             detail = "Their bytes or times differ at equal sequences, as after a restore. Readers may get old keys."
             return self._finding(link, state, origin, f"has other values than its origin {link.origin.name}", detail)
@@ -171,9 +176,10 @@ class _OriginComparer:
 
     @cached_property
     def _sizes_of_newer_views(self) -> dict[tuple[str, str, str], list[int]]:
-        """Return the bytes of the views that are newer than their origin, so that they never followed a former one.
+        """Return the stored bytes that a correct view has. A view is a user's mirror of a system bucket, its origin.
 
-        The key is the account and the name of the origin, and the storage type of the view.
+        Only views that were created after their origin count, because they cannot have the messages of an earlier
+        bucket of that name. The key is the account and the name of the origin, and the storage type of the view.
         """
         sizes: dict[tuple[str, str, str], list[int]] = {}
         for link in self.links:
@@ -211,26 +217,21 @@ class _OriginComparer:
         return stream.messages - other.messages - in_transit
 
     def _is_stalled(self, link: Link, state: StreamState, origin: StreamState) -> bool:
-        """Tell whether a mirror or source is connected and behind, and stores nothing new without a visible reason."""
+        """Tell whether a mirror or source is connected and behind, and stores nothing new without a visible reason.
+
+        ``state`` is that of the copying stream, and ``origin`` that of the stream it copies.
+        """
         upstream = next((upstream for upstream in state.upstreams if upstream.name == link.origin.name), None)
+        # `active` is the seconds since the last contact with the origin, and negative if there was none
         if upstream is None or upstream.error or not 0 <= upstream.active <= timing.SOURCE_CONTACT:
             return False  # JS008 reports a lost connection
         if not origin.messages:
             return False
-
-        if link.is_mirror:
-            missing_sequences = origin.last_sequence - state.last_sequence
-            is_behind = missing_sequences > 0
-            is_missing_message_stored = missing_sequences > origin.deleted or origin.messages > state.messages
-        else:
-            is_behind = self._is_source_behind(link, state, origin, reported_lag=upstream.lag)
-            is_missing_message_stored = not origin.deleted
         is_origin_active = self._now - origin.last_at < self._behind_seconds
-        # the origin's last message may have been deleted before it was copied
-        has_something_to_copy = is_missing_message_stored or is_origin_active or upstream.lag
-        if not is_behind or not has_something_to_copy:
+        if not self._has_messages_to_copy(link, state, origin, upstream.lag, is_origin_active=is_origin_active):
             return False
 
+        # the harmless reasons for being behind
         may_be_in_transit = is_origin_active and origin.last_at - state.last_at <= 3 * self._behind_seconds
         earlier = self._earlier_states.get((state.account, state.config.name), state)
         makes_progress = earlier.last_sequence != state.last_sequence
@@ -238,6 +239,23 @@ class _OriginComparer:
         if may_be_in_transit or makes_progress or is_full:
             return False
         return not self._is_young(state) and not self._is_young(origin)
+
+    def _has_messages_to_copy(
+        self, link: Link, state: StreamState, origin: StreamState, reported_lag: int, *, is_origin_active: bool
+    ) -> bool:
+        """Tell whether a mirror or source is behind its origin by messages that it can still copy.
+
+        Being behind is not enough, because the origin's last message may have been deleted before it was copied. So the
+        origin must surely store a missing message, or have been written recently, or the leader must report a lag.
+        """
+        if link.is_mirror:
+            missing_sequences = origin.last_sequence - state.last_sequence
+            is_behind = missing_sequences > 0
+            is_missing_message_stored = missing_sequences > origin.deleted or origin.messages > state.messages
+        else:
+            is_behind = self._is_source_behind(link, state, origin, reported_lag=reported_lag)
+            is_missing_message_stored = not origin.deleted
+        return is_behind and bool(is_missing_message_stored or is_origin_active or reported_lag)
 
     def _is_source_behind(self, link: Link, state: StreamState, origin: StreamState, *, reported_lag: int) -> bool:
         """Tell whether the last message of a stream with sources is clearly older than that of an origin.
@@ -247,7 +265,8 @@ class _OriginComparer:
         keeps_last_message = state.messages and not retention.removes_acknowledged(state.config)
         if state.last_sequence and not keeps_last_message:
             return False  # the time of its last message is unknown
-        # within its duplicate window, it skips a message with the Nats-Msg-Id of one that it has stored
+        # Within its duplicate window, a healthy stream skips a message with the Nats-Msg-Id of one that it has stored.
+        # So it may be behind by that window too, unless something else suggests that it has stalled.
         has_other_sign_of_stall = reported_lag or _has_lower_size_limit(link)
         tolerance = self._behind_seconds
         if not has_other_sign_of_stall:
@@ -305,7 +324,11 @@ class _OriginComparer:
         )
 
     def _keeps_removed_finding(self, link: Link, state: StreamState, origin: StreamState, count: int) -> Finding:
-        """Return the finding that a mirror keeps ``count`` messages which expired or were purged in its origin."""
+        """Return the finding that a mirror keeps ``count`` messages which expired or were purged in its origin.
+
+        If they expired, the remedy is to give the mirror the same max_age. Otherwise it is to create the mirror
+        again, with a purge as the first choice where that is enough.
+        """
         origin_name = link.origin.name
         fault = f"keeps {plural(count, 'message')} that its origin {origin_name} has removed"
         if retention.setting(state.config, "mirror_direct"):
@@ -350,11 +373,12 @@ class _OriginComparer:
             fault += f": behind by {plural(behind, 'message')}"
         detail = "It is connected and reports no error, but stores nothing new."
         finding = self._finding(link, state, origin, fault, detail)
-        if state.replicas:
+        if state.replicas:  # the stream has followers that can take over
             return replace(finding, remedies=(reconnect(self._cluster, link.stream),))
         check_log = Remedy(
             "Check the log of its node for errors of this stream", (show("stream", "info", name=link.stream.name),)
         )
+        # the finding of a mirror already has the remedy to create it again; that of a source has none
         return replace(finding, remedies=finding.remedies or (check_log,))
 
     def _recreated_source_finding(self, link: Link, state: StreamState, origin: StreamState) -> Finding:
@@ -386,19 +410,19 @@ def _is_in_sync(mirror: StreamState, origin: StreamState) -> bool:
 
 
 def _differs_by_size_or_time(mirror: StreamState, origin: StreamState) -> bool:
-    """Tell whether bytes or times rule out that a mirror with the counts of its origin has the same messages.
-
-    A mirror may be smaller by the overhead of a disk, and by the headers that guard a write, which it drops. Its last
-    time may be later, because it gives a sequence that it skips the present time.
-    """
+    """Tell whether bytes or times prove that a mirror has other messages than its origin, despite equal counts."""
     if not (mirror.messages and mirror.first_at and origin.first_at):
         return False  # there is nothing to compare
+    # a later last time proves nothing, because a mirror gives a sequence that it skips the present time
     if mirror.first_at != origin.first_at or 0 < mirror.last_at < origin.last_at:
         return True
     if not origin.config.is_file:
-        return False
+        return False  # sizes are compared only with an origin on disk
+    # a message counts more bytes on disk than in memory
     disk_overhead = 0 if mirror.config.is_file else _DISK_OVERHEAD_BYTES * mirror.messages
     missing_bytes = origin.stored_bytes - mirror.stored_bytes - disk_overhead
+    # Two things can make the mirror smaller still: it drops the headers that guard a write, and a message with headers
+    # has a further overhead on disk. Any other difference, or a larger mirror, shows other messages.
     may_be_dropped_header = missing_bytes >= _SHORTEST_GUARD_HEADER_BYTES
     may_be_header_overhead = missing_bytes >= 0 and missing_bytes % _HEADER_OVERHEAD_BYTES == 0
     return not may_be_dropped_header and not may_be_header_overhead
@@ -431,23 +455,27 @@ def _removing_limits(config: StreamConfig) -> dict[str, float]:
 
 
 def _is_archive(mirror: StreamState, origin: StreamState) -> bool:
-    """Tell whether a mirror keeps more than its origin by design, or keeps only what readers do not see."""
+    """Tell whether it is harmless that a mirror has messages which its origin, the mirrored stream, has removed.
+
+    It is if the mirror is configured to keep messages longer, or if readers never see the additional ones. It is not
+    if readers of a bucket would get expired keys from the mirror.
+    """
     if retention.setting(origin.config, "subject_delete_marker_ttl"):
         return True  # a marker replaces each removed key, and stays in the mirror
     mirror_limits = _removing_limits(mirror.config)
-    wider_limits = {key for key, limit in _removing_limits(origin.config).items() if mirror_limits[key] > limit}
+    higher_in_mirror = {key for key, limit in _removing_limits(origin.config).items() if mirror_limits[key] > limit}
     is_bucket = origin.config.name.startswith(_BUCKETS)
-    if is_bucket and "max_age" in wider_limits:
+    if is_bucket and "max_age" in higher_in_mirror:
         return False  # readers of the bucket would get expired keys
-    if wider_limits:
+    if higher_in_mirror:
         return True
-    # the TTL of a single message passes at different moments in the two streams
     if retention.setting(origin.config, "allow_msg_ttl"):
         keeps_expired_keys = is_bucket and not retention.setting(mirror.config, "allow_msg_ttl")
         if not keeps_expired_keys:
-            return True
-    # the chunks of a deleted object are never read
-    return origin.config.name.startswith("OBJ_") and bool(origin.messages)
+            return True  # the TTL of a single message passes at different moments in the two streams
+    # an object store splits an object into messages, and nobody reads those of a deleted object
+    is_object_store = origin.config.name.startswith("OBJ_")
+    return is_object_store and bool(origin.messages)
 
 
 def _is_cache(mirror: StreamConfig, origin: StreamConfig) -> bool:

@@ -104,7 +104,7 @@ def mirror_unhealthy(
         may_be_connecting = read_at(cluster, leader.jetstream) - connecting_since < young_seconds or has_new_route
         earlier_state = earlier_states.get((stream.account, stream.name))
         faults: dict[str, _Fault] = {}
-        for upstream in state.upstreams:
+        for upstream in state.upstreams:  # the leader's report on each origin: the mirrored stream, or a source
             fault = _connection_fault(upstream, most_silent_seconds, may_be_connecting=may_be_connecting)
             if fault is None and upstream.lag > most_lag and not may_be_connecting:
                 fault = _lag_fault(upstream, upstream_before(earlier_state, upstream), seconds_between(cluster))
@@ -117,7 +117,7 @@ def mirror_unhealthy(
         if replaced_origin is not None:
             yield _replaced_origin_finding(cluster, stream, leader.name, replaced_origin)
         elif faults:
-            has_lag = any(fault.is_lag for fault in faults.values())
+            has_lag = any(fault.is_lag for fault in faults.values())  # a lag shows that its origin is connected
             are_origins_gone = not has_lag and _are_origins_gone(stream, faults, accounts_by_stream)
             yield _out_of_sync_finding(cluster, links, stream, leader.name, faults, are_origins_gone=are_origins_gone)
 
@@ -267,9 +267,11 @@ def _accounts_by_stream_name(cluster: Cluster) -> Mapping[str, frozenset[str]] |
 def _are_origins_gone(
     stream: Stream, origins: Iterable[str], accounts_by_stream: Mapping[str, frozenset[str]] | None
 ) -> bool:
-    """Tell whether it is certain that none of these origins of a stream exists.
+    """Tell whether it is certain that none of these ``origins`` (streams that ``stream`` mirrors or sources) exists.
 
-    An external origin can be in any account. With the API prefix of a JetStream domain, it can be in another cluster.
+    ``accounts_by_stream`` has the accounts with a stream of each name; it is ``None`` if not all streams are known.
+    An origin is in the stream's own account, unless it has an external API: then it can be in any account. With the
+    API prefix of a JetStream domain, it can even be in another cluster.
     """
     external_apis = _external_apis(stream)
     may_be_in_other_cluster = any(prefix.strip('"').startswith("$JS.") for prefix in external_apis)
@@ -292,16 +294,19 @@ def _backlog_sentence(link: Link | None) -> str:
     behind = origin.last_sequence - mirror.last_sequence if mirror and origin else 0
     if behind <= 0:
         return ""
-    bound = "up to " if link.filters else ""
+    bound = "up to " if link.filters else ""  # a filtered mirror does not copy every message
     return f" It is behind by {bound}{plural(behind, 'message')}."
 
 
 def _out_of_sync_finding(
     cluster: Cluster, links: Links, stream: Stream, node: str, faults: dict[str, _Fault], *, are_origins_gone: bool
 ) -> Finding:
-    """Return the finding on a stream, led by ``node``, that has ``faults`` by the name of the origin.
+    """Return the finding on a stream, led by ``node``, that fails to copy the streams it mirrors or sources.
 
-    The title and the remedies are about the first faulty origin. The finding is info if the stream is catching up.
+    These are its origins, and ``faults`` are by their name. The title and the remedies are about the first faulty
+    origin. The finding is info if the stream is catching up. With ``are_origins_gone``, the faulty origins do not
+    exist. A mirror then gets a special finding, and for other streams no other finding can be the cause
+    (``is_independent``).
     """
     origin_name = next(iter(faults))
     is_mirror = stream.config.mirror is not None
@@ -313,7 +318,7 @@ def _out_of_sync_finding(
     account = account_words(cluster, stream.account)
     detail = "Clients may read outdated data from it, or none."
     remedies = []
-    if not first_fault.is_lag:
+    if not first_fault.is_lag:  # the connection to the origin has failed, and is not just slow
         detail += _backlog_sentence(link)
         # a new leader connects again, which needs a working origin and another replica to elect
         has_working_origin = link is not None and link.origin.by_leader

@@ -35,7 +35,7 @@ from ..remedies.replicas import fetch_again, rebuild
 _MAX_EVIDENCE = 50
 """Streams that a finding names in its evidence."""
 
-_COMPARE = Remedy("Compare the messages in all stores", (Doctor("verify"),))
+_COMPARE_STORES_REMEDY = Remedy("Compare the messages in all stores", (Doctor("verify"),))
 
 
 @check(
@@ -77,13 +77,13 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.JETSTREAM, Kind.HEALTH)
     copies = Copies(cluster)
-    if copies.doubtful:
+    if copies.doubtful:  # streams whose replicas seem to differ, while a second sample to confirm it is missing
         names = listing(dict.fromkeys(stream.name for stream in copies.doubtful))
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=f"the replicas of {names} differ"))
 
     # each divergence divides the replicas of one stream into those that stay and those that must be rebuilt
-    reported_divergences = copies.votes
-    stored_divergences = tuple(_divergences_on_disk(cluster))
+    reported_divergences = copies.votes  # from the numbers that the servers report
+    stored_divergences = tuple(_divergences_on_disk(cluster))  # from the stores, if the servers report nothing
     for node in cluster.nodes:
         reported_on_node = _diverged_on(node, reported_divergences)
         stored_on_node = _diverged_on(node, stored_divergences)
@@ -93,7 +93,9 @@ def replica_diverged(cluster: Cluster) -> Iterator[Finding | Gap]:
         elif stored_on_node:
             is_only_diverged_node = len(stored_on_node) == len(stored_divergences)
             # the repair moves the node's Raft logs aside, so it must not give up a replica that another node needs
-            remedy = _discard_and_fetch(cluster, node, stored_on_node) if is_only_diverged_node else _COMPARE
+            remedy = (
+                _discard_and_fetch(cluster, node, stored_on_node) if is_only_diverged_node else _COMPARE_STORES_REMEDY
+            )
             yield _finding(node, stored_on_node, node.store.where, (remedy,))
 
 
@@ -135,7 +137,8 @@ def _divergences_on_disk(cluster: Cluster) -> Iterator[Vote]:
             last_messages = {(replica.last, replica.last_at) for replica in others}
             do_others_agree = len(others) > 1 and len(last_messages) == 1
             if do_others_agree and _have_diverged(suspect, others[0], settled_before):
-                yield Vote(stream, others, (suspect,), "", is_contested=True)
+                # the stores show neither the leader nor which history is right, so a person must confirm the choice
+                yield Vote(stream, kept=others, odd=(suspect,), leader="", is_contested=True)
 
 
 def _have_diverged(first: Copy, second: Copy, settled_before: float) -> bool:
@@ -147,7 +150,9 @@ def _have_diverged(first: Copy, second: Copy, settled_before: float) -> bool:
 def _finding(node: Node, divergences: list[Vote], where: str, remedies: tuple[Remedy, ...]) -> Finding:
     """Return the finding on the diverged replicas of one node. ``where`` is the source of the evidence.
 
-    A stream is contested if no replica is known to have all its messages. The operator then decides which one stays.
+    Each divergence divides the replicas of one stream into the ``kept`` ones and the ``odd`` ones, which must be
+    rebuilt. A stream is contested if no replica is known to have all its messages. The operator then decides which
+    one stays.
     """
     count = len(divergences)
     names = dict.fromkeys(divergence.stream.name for divergence in divergences)

@@ -86,6 +86,7 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
     stores, store_gaps = known(cluster, lambda node: node.stored_copies)
     replicas = chain.from_iterable(store.value.copies for store in stores.values())
     verified = [replica for replica in replicas if replica.unverified is None]
+    # true for `verify`; a routine `run` reads only a few small streams
     is_requested = any(store.value.is_requested for store in stores.values())
     if verified and is_requested:
         # a checksum needs no other node, so stores that were left out on purpose are not gaps here; JS026 lists them
@@ -94,6 +95,7 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
     else:
         yield from (*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores))
 
+    # a stream that the user has named must not pass without being verified
     requested_names = set(chain.from_iterable(store.value.names for store in stores.values()))
     verified_names = set(chain.from_iterable(replica.names for replica in verified))
     for name in sorted(requested_names - verified_names):
@@ -138,7 +140,7 @@ def replica_content_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         # JS025 reports the replicas with damaged blocks
         differing = [replica for replica in _replicas_on(node) if replica.is_faulty and not replica.damage]
-        if differing and not stores[node.name].value.is_requested:
+        if differing and not stores[node.name].value.is_requested:  # a routine `run`, and not `verify`
             # other checks judge the replicas whose numbers differ, and know which node ran alone
             differing = [replica for replica in differing if _do_servers_report_same_numbers(cluster, replica)]
         if differing:
@@ -169,7 +171,7 @@ def _unverified_gaps(stores: Mapping[str, Seen[StoredCopies]]) -> Iterable[Gap]:
         for replica in store.value.copies:
             reason = replica.unverified
             if reason is None or reason.is_absence:
-                continue
+                continue  # it was verified, or there is nothing to verify
             is_left_out = reason.state is State.NOT_ASKED
             gaps.append(Gap(None if is_left_out else node, reason))
     return dict.fromkeys(gaps)
@@ -181,7 +183,10 @@ def _do_servers_report_same_numbers(cluster: Cluster, replica: StoredCopy) -> bo
     That needs a report from its leader, and from every node that has its directory.
     """
     stream = cluster.stream(replica.account, replica.stream)
-    if stream is None or not stream.by_leader or not stream.directories <= stream.listed_by:
+    if stream is None or not stream.by_leader:
+        return False
+    has_report_for_each_directory = stream.directories <= stream.listed_by
+    if not has_report_for_each_directory:
         return False
     numbers: set[tuple[int, int] | None] = set()
     for node in cluster.nodes:
@@ -254,6 +259,7 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     """
     reported = Copies(cluster)
     stored = _stored_replicas(cluster)
+    # each choice lists the intact replicas of the stream as `kept`; it is None for an unknown or unreplicated stream
     choices = {replica: _choose_intact_replicas(cluster, reported, stored, replica) for replica in faulty}
     running_nodes = {other.name for other in cluster.nodes if other.is_up}
     rebuildable = {
@@ -262,18 +268,19 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
         if choice and _has_intact_replica_on(running_nodes, choice)
     }
 
+    # this is empty if no rebuild is possible yet
     rebuild_remedies = rebuild(cluster, reported, node, list(rebuildable.values())) if rebuildable else ()
     # a contested replica can have the only writes of a time when its node ran alone
     is_any_contested = any(replica.is_contested for replica in rebuildable)
     for remedy in rebuild_remedies:
         may_lose_writes = is_any_contested and remedy.action != "stream.move-leader"
-        yield replace(remedy, risk=Risk.DESTRUCTIVE, action=None, parameters=()) if may_lose_writes else remedy
+        yield _as_destructive_manual_step(remedy) if may_lose_writes else remedy
 
     not_ready: list[str] = []
     without_intact_replica: list[StreamKey] = []
     for replica, choice in choices.items():
         if rebuild_remedies and replica in rebuildable:
-            continue
+            continue  # the remedies above cover it
         if choice is not None and choice.kept:
             not_ready.append(replica.stream)
         else:
@@ -287,6 +294,11 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
         )
     if without_intact_replica:
         yield from _remedies_without_intact_replica(cluster, without_intact_replica)
+
+
+def _as_destructive_manual_step(remedy: Remedy) -> Remedy:
+    """Mark a remedy as destructive, and remove its action, so that the doctor does not execute it."""
+    return replace(remedy, risk=Risk.DESTRUCTIVE, action=None, parameters=())
 
 
 def _stored_replicas(cluster: Cluster) -> dict[tuple[str, str, str], StoredCopy]:
@@ -313,6 +325,7 @@ def _remedies_without_intact_replica(cluster: Cluster, streams: list[StreamKey])
         (),
         follow_ups=("If none is intact, write the affected messages again or restore a backup",),
     )
+    # some store was not read, and one of these streams has several replicas
     may_be_in_unread_store = unread(cluster, Kind.STORE) and stored_replicated_streams(cluster.nodes).keys() & streams
     if not may_be_in_unread_store:
         yield replace(
@@ -328,8 +341,10 @@ def _choose_intact_replicas(
 ) -> Vote | None:
     """Divide all replicas of the stream of a ``faulty`` one into those that stay and those that must be rebuilt.
 
-    ``stored`` has the results from the stores, by node, account and stream. If the faulty replica is contested, it may
-    be the right one, so only a verified replica may stay. Return ``None`` for an unknown or unreplicated stream.
+    ``reported`` has what the servers report. ``stored`` has the results of verifying the stores, by node, account
+    and stream. A contested replica can have messages that the others lack, so it may be the right one. Then only
+    fully verified replicas are chosen to stay, and the unverified ones are in neither group. Return ``None`` for an
+    unknown or unreplicated stream.
     """
     stream = cluster.stream(faulty.account, faulty.stream)
     if stream is None or stream.config.num_replicas == 1:
@@ -338,7 +353,8 @@ def _choose_intact_replicas(
     to_keep = []
     to_rebuild = []
     for node in sorted(reported_by_node.keys() | stream.directories | stream.assigned):
-        replica = reported_by_node.get(node, Copy(node, last=0, last_at=0.0))
+        unreported_replica = Copy(node, last=0, last_at=0.0)
+        replica = reported_by_node.get(node, unreported_replica)
         on_disk = stored.get((node, faulty.account, faulty.stream))
         is_verified = on_disk is not None and on_disk.unverified is None
         if on_disk is not None and on_disk.is_faulty:

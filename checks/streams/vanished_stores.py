@@ -64,9 +64,10 @@ def store_vanished(cluster: Cluster) -> Iterator[Finding | Gap]:
         return  # JS038 reports a store that the other nodes can fill again
     count = len(vanished.names)
     names = listing(vanished.names)
+    example_node = vanished.nodes[-1]  # the running nodes come last
     yield node_finding(
         title=f"The {verb(count, 'store', 'stores')} of {names} {verb(count, 'has', 'have')} vanished",
-        detail=f"{storage_of(vanished.nodes[-1])}/jetstream is missing or empty under the running server. {risk}.",
+        detail=f"{storage_of(example_node)}/jetstream is missing or empty under the running server. {risk}.",
         subject=Subject("cluster", "vanished stores"),
         evidence=_evidence(vanished),
         remedies=vanished_store_remedies(cluster, vanished),
@@ -82,7 +83,11 @@ def _evidence(vanished: VanishedStores) -> Iterator[EvidenceEntry]:
 
 
 def _risk_of_restart(cluster: Cluster, vanished: VanishedStores) -> str:
-    """Return why the nodes with vanished stores must not restart empty; an empty string if no reason is known."""
+    """Return why the nodes with vanished stores must not restart empty; an empty string if no reason is known.
+
+    ``vanished.nodes`` have lost their store directory, and ``vanished.others`` still have theirs. An empty restart
+    is safe only if the others are a majority, and can refill every stream.
+    """
     stores = [node.store.value for node in vanished.nodes if isinstance(node.store, Seen)]
     unmounted = dict.fromkeys(store.unmounted for store in stores if store.unmounted)
     if unmounted:
@@ -92,6 +97,7 @@ def _risk_of_restart(cluster: Cluster, vanished: VanishedStores) -> str:
     other_nodes = listing(node.name for node in vanished.others)
     if len(vanished.others) < cluster.majority:
         return f"After a plain restart, even of one node at a time, empty stores can outvote {other_nodes}"
+    # the streams and the positions of consumers that only the vanished stores had
     only_copies = [copy.words for copy in vanished.only_copies()]
     if only_copies:
         return f"A restart would lose {listing(only_copies, 3)}"
