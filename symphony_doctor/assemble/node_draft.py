@@ -106,9 +106,11 @@ def with_absent_pods(members: list[NodeDraft]) -> list[NodeDraft]:
     for member in members:
         name = member.node.name
         is_absent = stateful_set.ordinal_of(name) is not None and name not in stateful_set.pods
-        if is_absent and member.directory is None and member.server_id is None:
+        was_nothing_read = member.directory is None and member.server_id is None
+        if is_absent and was_nothing_read:
             no_pod = Missing.of(Reason.NO_POD, f"pod {stateful_set.namespace}/{name}")
-            node = replace(member.node, **dict.fromkeys((*_OF_HOST, "log", "ui"), no_pod))
+            fields_that_need_pod = (*_OF_HOST, "log", "ui")  # all that is read from the host, the log and the UI
+            node = replace(member.node, **dict.fromkeys(fields_that_need_pod, no_pod))
             completed.append(replace(member, node=node))
         else:
             completed.append(member)

@@ -35,7 +35,11 @@ class JsonStream:
         transform: Callable[[Any], Any] | None = None,
         limits: Mapping[str, int] | None = None,
     ) -> None:
-        """Begin with an empty buffer. Nothing is read until the first value is requested."""
+        """Begin with an empty buffer. Nothing is read until the first value is requested.
+
+        ``read`` returns the next bytes of the document. ``transform`` is applied to each value that is read at once.
+        ``limits`` has the maximum number of list items of a class, by the name of the class.
+        """
         self._read = read
         self._transform = transform
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogatepass")
@@ -46,10 +50,12 @@ class JsonStream:
         self._position = 0
         self._is_at_end = False
         self._decoded_by_text: dict[str, Any] = {}
+        """a cache of decoded values by their JSON text, so that a repeated value is decoded once"""
         self._limits = limits or {}
         self._counts = Counter[str]()
         """the number of items in all distinct lists so far, by the name of their class"""
         self._earlier_lists: dict[str, list[tuple[object, ...]]] = {}
+        """the completed lists by the class of their items: a list that repeats one does not count against a limit"""
         self.interned: dict[Any, Any] = {}
         """the one shared instance of each value that occurs repeatedly"""
 
@@ -68,7 +74,7 @@ class JsonStream:
 
         The value can extend beyond the buffer. So the scan is repeated with ever more text, until it succeeds.
         """
-        self.peek()
+        self.peek()  # skips white space, which the scanner does not accept
         block_size = _BLOCK_BYTES
         while True:
             try:
@@ -92,7 +98,7 @@ class JsonStream:
 
     def decoded(self, decode: Callable[[Any], Any]) -> Any:  # noqa: ANN401 - whatever ``decode`` makes
         """Read the next value and decode it. If a recent value had the same JSON text, return the same object."""
-        self.peek()
+        self.peek()  # skips white space, so that the position is at the value
         begin = self._position
         buffer = self._text
         value = self.value()
@@ -123,6 +129,7 @@ class JsonStream:
         for earlier in self._earlier_lists.get(class_name, ()):
             if len(earlier) < len(items):
                 continue  # it is too short to be the repeated list
+            # where the earlier list must have this item: at the same index, or at its place in the sort order
             position = len(items) - 1 if order is None else bisect_left(earlier, order(item), key=order)
             if position < len(earlier) and earlier[position] == item:
                 items[-1] = earlier[position]
@@ -132,7 +139,8 @@ class JsonStream:
     def once(self, items: list[Any]) -> tuple[Any, ...]:
         """Return a complete list as a tuple, and count its items against the limits. Raises ``PieceError`` beyond them.
 
-        If an equal list with limited items was read before, return that one, and count nothing.
+        A limit is the maximum number of items of one class in the whole document, and bounds the memory. If an equal
+        list with limited items was read before, return that one, and count nothing, because it takes no more memory.
         """
         completed = tuple(items)
         has_limit = completed and type(completed[0]).__name__ in self._limits

@@ -239,11 +239,13 @@ class InventoryTargets(Struct, frozen=True):
 
 
 def read_targets(loaded_inventory: LoadedInventory, *, sudo: bool, has_peers: bool = False) -> InventoryTargets:
-    """Validate and return all that an inventory lists for reading. Raises ``UsageError`` with the key path.
+    """Validate and return the nodes, load balancers, public URLs and backups that an inventory lists.
 
-    ``sudo`` needs a node that is not in a container, or ``has_peers``, which is true with ``--ssh``.
+    Raises ``UsageError`` with the key path of a wrong value. It also refuses ``--sudo`` if no node is local or
+    reached through SSH. ``has_peers`` allows it anyway: it is true with ``--ssh``, which reads further nodes.
     """
     node_targets = _read_nodes(loaded_inventory, sudo=sudo)
+    # a node without a host is on this machine
     can_use_sudo = has_peers or any(isinstance(node.host, SshHost | None) for node in node_targets.directories)
     if sudo and not can_use_sudo:
         raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes. The inventory has none")
@@ -329,8 +331,8 @@ def _node_directory(
             raise loaded_inventory.error_at((*path, "sudo"), "this key is only for nodes on other hosts")
         location = str(loaded_inventory.path_of(node.dir))
     key_for_errors = "ssh" if node.ssh is not None else "dir"
-    origin = loaded_inventory.place_of((*path, key_for_errors))
-    directory = node_at(name, location, sudo=sudo or bool(node.sudo), option=origin)
+    place_for_errors = loaded_inventory.place_of((*path, key_for_errors))
+    directory = node_at(name, location, sudo=sudo or bool(node.sudo), option=place_for_errors)
     return replace(directory, service=node.service or directory.service)
 
 

@@ -177,7 +177,8 @@ def node_directories(
 ) -> tuple[NodeDirectory, ...]:
     """Parse every ``--node``. Raises ``UsageError`` if a directory or a name occurs twice.
 
-    ``sudo`` needs a node that is not in a container, or ``has_peers``, which is true with ``--ssh``.
+    It also refuses ``--sudo`` if all nodes are containers, where it has no use. ``has_peers`` allows it anyway: it
+    is true with ``--ssh``, which reads further nodes.
     """
     nodes: list[NodeDirectory] = []
     text_by_identity: dict[str, str] = {}

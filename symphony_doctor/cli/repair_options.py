@@ -93,11 +93,12 @@ def _read_repair_options(
         print_notice(line)
     if fields.get("lasting_keys"):
         fields["temporary_keys"] = True  # --lasting-keys implies --temporary-keys
+    # the command line as the user has typed it
     fields["typed"] = click.get_current_context().ensure_object(Invocation).arguments
     options = RepairOptions(
         confirmed=frozenset(yes_destructive), credentials=credentials, services=by_name(services), **fields
     )
-    # the commands that the doctor suggests must use the same journal and the same service commands
+    # `carry` adds these options to the commands that the doctor suggests later, which must use the same ones
     journal_option = ("--journal", str(options.journal)) if options.journal else ()
     carry(journal=journal_option, services=options.service_options)
     return options

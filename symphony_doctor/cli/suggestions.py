@@ -78,11 +78,15 @@ class SuggestingGroup(click.Group):
 
 
 def _command_for(typed: str, group: str, names: Sequence[str]) -> str | None:
-    """Return the command line for a synonym, a misspelt word, or the code of a check or an error."""
+    """Return the command that the user may mean with the unknown word ``typed``; ``None`` if nothing is similar.
+
+    The word can be a synonym, a misspelt command, or the code of a check or of a JetStream error. ``group`` is the
+    command before the word, or empty at the top level. ``names`` are its subcommands.
+    """
     import difflib
 
     is_check_code = re.fullmatch(r"[A-Za-z]{2,5}[0-9]{3}", typed)
-    if is_check_code and group in _FOR_A_CHECK:
+    if is_check_code and group in _FOR_A_CHECK:  # it has, by group, the command that takes a check's code
         return f"{_FOR_A_CHECK[group]} {typed}"
     is_jetstream_error_code = re.fullmatch(r"10[0-9]{3}", typed)
     if is_jetstream_error_code and not group:

@@ -52,4 +52,5 @@ def command(target: Target, is_json: bool) -> int:
             print_notice(line)
     else:
         write_clean(list_differences(cluster, differences), secrets)
-    return UNPROVEN if any(unread_file_lines(cluster, asked=True)) else 0
+    is_requested_file_unread = any(unread_file_lines(cluster, asked=True))
+    return UNPROVEN if is_requested_file_unread else 0

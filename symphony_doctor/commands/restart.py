@@ -81,7 +81,8 @@ def command(
     if while_down is not None and not while_down.strip():
         raise UsageError("--run: the command is empty")
     request = request_of(target, is_for_change=True)
-    # an operator restarts nodes to put edits into effect; the plan names those that take something away
+    # An edited configuration that takes something away normally forbids a stop. Here it is accepted, because an
+    # operator restarts nodes to put edits into effect, and the plan lists these edits.
     accepted_risks = Consent(allow_pause, allow_unknown, options.confirmed, planned=frozenset({Ground.EDIT}))
     checks = load_checks(None, request.judging).checks
     session = open_session(request, options, checks, is_json=is_json)

@@ -70,5 +70,6 @@ def command(target: Target, accounts: tuple[str, ...], names: tuple[str, ...], f
     if is_json:  # the text form contains these lines itself
         for line in problems:
             print_notice(line)
+    # only what the user has asked to read counts for the exit status
     is_incomplete = any(unknown_stream_lines(cluster, asked=True)) or not cluster.nodes
     return UNPROVEN if is_incomplete else 0

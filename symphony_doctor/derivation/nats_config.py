@@ -75,7 +75,8 @@ def _with_own_settings(text: str, own: str, file: str) -> str:
         # the route credentials are those of its former cluster
         text = remove_key(text, file, (*_CLUSTER, "authorization"))
     for setting in settings_of_kind(Kind.DESCRIPTION):
-        text = with_sources(text, file, setting, {})
+        text = with_sources(text, file, setting, {})  # without any source text, the setting is removed
+    # all kinds of node-specific settings; a source is the text of a value as the node's file has it
     for setting in ((_SERVER_NAME,), (_WEBSOCKET,), *settings_of_kind(*Kind)):
         if sources := sources_of(own, file, setting):
             text = with_sources(text, file, setting, sources)
@@ -126,8 +127,8 @@ def _cluster_block(block: str | None, network: NodeNetwork, file: str) -> str:
             f"{{\n  name: {spelled(network.cluster_name)}\n  listen: {spelled(network.route_listen)}\n"
             f"  routes: {routes}\n}}"
         )
-    text = f"cluster {block}"
-    for key in ("host", "port"):
+    text = f"cluster {block}"  # as a whole file, so that it can be edited by key paths
+    for key in ("host", "port"):  # `listen` replaces them
         text = remove_key(text, file, ("cluster", key))
     text = set_source(text, file, ("cluster", "routes"), routes)
     text = set_source(text, file, ("cluster", "listen"), spelled(network.route_listen))

@@ -52,11 +52,12 @@ def mended_config(own: str, model: str, peers: Sequence[str], faulty_lines: Iter
     # a file that was cut has also lost what only some peers set, so it gets all settings of the model
     peers_that_must_agree = peers if is_intact else ()
     merger = _Merger(readable, model, peers_that_must_agree)
-    merger.complete(())
+    # each of these steps changes `merger.text`
+    merger.complete(block=())  # correct misspelt keys and add missing ones, from the top level down
     for path in filter(None, faulty_paths):
-        merger.take(path)
-    merger.restore_place_in_cluster(store)
-    merger.resolve_problems()
+        merger.take(path)  # use the model's value
+    merger.restore_place_in_cluster(store)  # the node's names, routes and store
+    merger.resolve_problems()  # replace what the server would still refuse
     return merger.text
 
 
@@ -84,7 +85,12 @@ class _Merger:
         self._peers = peers
 
     def complete(self, block: Path) -> None:
-        """Correct the misspelt keys of a block, and add what is missing or empty in it and in its inner blocks."""
+        """Correct the misspelt keys of a block, and copy from the model what is missing or empty in it and below it.
+
+        ``block`` is a key path in ``self.text``, the file that is being repaired; the empty path is the top level.
+        The model is the file that the node should have. A key counts as misspelt if it resembles one of the model's,
+        and neither the model, a peer nor the server knows it.
+        """
         model_keys = keys_in(self._model, NATS, block) or []
         valid_keys = set(model_keys)
         for peer in self._peers:
@@ -94,7 +100,8 @@ class _Merger:
         for key, right_key in list(misspelt_keys(_keys(self.text, block), valid_keys, model_keys)):
             if not self._is_accepted((*block, key)):
                 self.text = rename_key(self.text, NATS, (*block, key), right_key)
-        # a new key is put first in its block, but last in the file; this order keeps that of the model
+        # A new key is inserted at the start of a block, but appended at the top level. So the keys of a block are
+        # added in reverse, to end up in the order of the model.
         keys_in_order = model_keys[::-1] if block else model_keys
         for key in keys_in_order:
             self._complete_key((*block, key))
@@ -169,7 +176,12 @@ class _Merger:
                 self.take(path)
 
     def _restore_routes(self, config: NatsConfig, model: NatsConfig) -> None:
-        """Copy the routes from the model if one is missing, and its route port if the peers would not find the node."""
+        """Repair the cluster block of a node's ``config`` from the ``model``, the configuration that it should match.
+
+        Copy the routes if one is missing. Copy the listen address if the route port is missing or differs, because
+        the peers would not find the node. ``take`` gives a key in ``self.text`` the model's value, or removes it if
+        the model has none.
+        """
         if config.cluster is None or model.cluster is None:
             self.take(("cluster",))
             return
@@ -198,7 +210,7 @@ class _Merger:
             first_refusal = refusals[0]
             text_before = self.text
             if path := key_on_line(self.text, NATS, first_refusal.position.line):
-                self.take(path)
+                self.take(path)  # gives the key in `self.text` the model's value, or removes it
             if self.text == text_before:
                 raise EditError(f"the server would refuse the result: {first_refusal.message}")
         raise EditError("the server refuses too many of its settings")

@@ -22,17 +22,17 @@ _ABSENT: Final = object()
 
 
 def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool, keeps_port: bool) -> str:
-    """Return a node's damaged symphony.config ``own``, repaired from the files of its ``peers``.
+    """Return a node's damaged symphony.config ``own``, repaired from the files of its ``peers``. All are JSON texts.
 
-    The first peer is the model. Only damaged keys are replaced, unless the file is not a usable JSON object: then it
-    becomes the model's. With ``keeps_port``, the node's UI port stays if it can still be read. Otherwise the node gets
-    the model's, or a free one if it ``shares_machine``.
+    The first peer is the model, from which values are copied. Only damaged keys are replaced, unless the file is not
+    a usable JSON object: then it becomes the model's. With ``keeps_port``, the node's UI port stays if it can still
+    be read. Otherwise the node gets the model's, or a free one if it ``shares_machine`` with a peer.
     """
     peer_documents = [json.loads(peer) for peer in peers]
     text_with_own_port = own if keeps_port else ""
     port = _ui_port(text_with_own_port, peer_documents, shares_machine=shares_machine)
     model = peers[0].encode()
-    if port is not None:
+    if port is not None:  # None means that the model's port fits
         model = replace_value(model, SYMPHONY, _UI_PORT, str(port), adds=True)
     document = json_or_none(own)
     if not isinstance(document, dict) or not document:
@@ -42,7 +42,8 @@ def mended_settings(own: str, peers: Sequence[str], *, shares_machine: bool, kee
         if not keeps_port:
             # remove the faulty port, so that it counts as missing
             merger.content = replace_value(merger.content, SYMPHONY, _UI_PORT, None)
-        merger.complete((), json.loads(merger.content), json.loads(model))
+        # this repairs `merger.content` in place, from the top-level object down
+        merger.complete(group=(), own=json.loads(merger.content), model=json.loads(model))
     except JsonEditError:
         # a key is there twice, so its value is not certain
         return model.decode()
@@ -107,8 +108,9 @@ class _Merger:
             all_peers_have_value = not any(_is_empty(_value_at(peer, path)) for peer in self._peers)
             if all_peers_have_value or _public_keys_in(model_value):
                 return True
-            return value is _ABSENT and self._is_everywhere(path)
-        if _public_keys_in(model_value) - _public_keys_in(value):
+            return value is _ABSENT and self._is_everywhere(path)  # all peers have the key, if only with no value
+        lost_seeds_and_jwts = _public_keys_in(model_value) - _public_keys_in(value)
+        if lost_seeds_and_jwts:
             return True
         if path[-1] == "salt" and isinstance(value, str) and isinstance(model_value, str):
             return is_remnant(value, model_value)
@@ -129,12 +131,13 @@ def _value_at(document: Any, path: KeyPath) -> Any:  # noqa: ANN401 - JSON
 
 
 def _public_keys_in(value: object) -> set[str]:
-    """Return the public keys of the valid seeds and JWTs in a value."""
+    """Return the public keys of the valid seeds and JWTs anywhere in a JSON value, as ``seed KEY`` and ``JWT KEY``."""
     if isinstance(value, dict | list):
         items = value.values() if isinstance(value, dict) else value
         return set(chain.from_iterable(map(_public_keys_in, items)))
     if not isinstance(value, str):
         return set()
+    # the search also finds private keys, which have no kind, and seeds in lower case, which are not usable
     seeds = (value[span.start : span.end] for span in nkey.find_seeds(value) if span.kind is not None)
     keys = {f"seed {nkey.public_of_seed(seed)}" for seed in seeds if seed.isupper()}
     try:

@@ -78,7 +78,10 @@ def run(
     calls = (partial(_run_check, check, cluster, thresholds_by_code.get(check.code, {})) for check in selected_checks)
     outcomes = []
     for check, answer in zip(selected_checks, attempt_each(calls, deadline), strict=True):
-        output = _CheckOutput((), (), answer.text, answer.seconds) if isinstance(answer, Failure) else answer
+        if isinstance(answer, Failure):
+            output = _CheckOutput(findings=(), gaps=(), crash=answer.text, seconds=answer.seconds)
+        else:
+            output = answer
         outcomes.append(Outcome(check, _result_of(check, output, cluster), output.findings))
     return tuple(outcomes)
 
@@ -163,10 +166,10 @@ def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
     works_without_nodes = check.needs and CLUSTER_KINDS.issuperset(check.needs)
     if not cluster.nodes and not works_without_nodes:
         # the check would find nothing, and so would seem to pass
-        return _CheckOutput((), (Gap(None, _NO_NODE),), "", 0.0)
+        return _CheckOutput(findings=(), gaps=(Gap(None, _NO_NODE),), crash="", seconds=0.0)
     findings: list[Finding] = []
     gaps: list[Gap] = []
-    interned_parts: dict[Any, Any] = {}
+    interned_parts: dict[Any, Any] = {}  # equal parts of findings share one object, to save memory
     crash = ""
     max_results = max(MAX_FINDINGS, 2 * len(cluster.streams))
     began = time.perf_counter()
@@ -175,10 +178,11 @@ def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
             result = _validated(yielded)
             if isinstance(result, Gap):
                 gaps.append(result)
-            elif not _is_about_probe_bucket(result):
+            elif not _is_about_probe_bucket(result):  # it has no data, and the next `probe` removes it
                 findings.append(_interned(with_shell_lines(result, check), interned_parts))
             if len(findings) + len(gaps) > max_results:
-                return _CheckOutput((), (), f"yielded more than {max_results} findings", time.perf_counter() - began)
+                crash = f"yielded more than {max_results} findings"
+                return _CheckOutput(findings=(), gaps=(), crash=crash, seconds=time.perf_counter() - began)
     except EvidenceMissing as error:
         gaps.append(Gap(None, error.missing))
     except _UnusableValueError as error:

@@ -43,21 +43,24 @@ def seconds_until_futile(report: Report, cluster: Cluster, checks: Iterable[Chec
     Return ``None`` if waiting may help, because evidence is outstanding or a root cause can pass by itself. If only an
     operator can remove the root causes, return 0, or ``SETTLING_SECONDS`` if the cluster may still be changing.
     """
-    persistent_checks = {check.code: check for check in checks if needs_operator(check)}
+    operator_only_checks = {check.code: check for check in checks if needs_operator(check)}
     problems = [item for item in report.findings if item.severity > Severity.INFO]
-    roots = [item for item in report.roots if item.severity > Severity.INFO]
-    if _awaits_evidence(report) or any(root.code not in persistent_checks for root in roots):
+    root_causes = [item for item in report.roots if item.severity > Severity.INFO]
+    if _awaits_evidence(report) or any(root.code not in operator_only_checks for root in root_causes):
         return None
-    passing_symptoms = [item for item in problems if item.code not in persistent_checks]
+    # findings that could pass by themselves, but that a root cause for the operator explains
+    transient_symptoms = [item for item in problems if item.code not in operator_only_checks]
     # the cause of a symptom can be misjudged, so give up only if the verdict stays an error without the symptom
-    if any(_root_of(symptom, report).severity < Severity.ERROR for symptom in passing_symptoms):
+    if any(_root_of(symptom, report).severity < Severity.ERROR for symptom in transient_symptoms):
         return None
     # a node may be starting, and Kubernetes replaces files and pods by itself
     may_nodes_change = any(node.is_down or isinstance(node.pod, Seen) for node in cluster.nodes)
-    # Symphony changes its buckets soon after its start
-    is_about_servers = any(not _SETTINGS.issuperset(persistent_checks[root.code].needs) for root in roots)
-    may_buckets_change = is_about_servers and _may_have_just_started(cluster)
-    return SETTLING_SECONDS if passing_symptoms or may_nodes_change or may_buckets_change else 0.0
+    # Symphony changes its buckets soon after its start, which can affect each check that reads more than settings
+    needs_more_than_settings = any(
+        not _SETTINGS.issuperset(operator_only_checks[root.code].needs) for root in root_causes
+    )
+    may_buckets_change = needs_more_than_settings and _may_have_just_started(cluster)
+    return SETTLING_SECONDS if transient_symptoms or may_nodes_change or may_buckets_change else 0.0
 
 
 def _awaits_evidence(report: Report) -> bool:

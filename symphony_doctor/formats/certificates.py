@@ -150,15 +150,16 @@ def _chain(certificate: x509.Certificate, others: Iterable[bytes]) -> Chain:
 def _follow_issuers(certificate: x509.Certificate, others: Iterable[bytes]) -> tuple[Signer, ...]:
     """Return the CAs above a certificate, beginning with its issuer. A root certificate is its own signer.
 
-    ``others`` are further certificates in DER, in any order. Those of unrelated CAs are ignored. A signer whose
-    certificate is not among them is known only by its name and its key id.
+    ``others`` are further certificates in DER, in any order. Those of unrelated CAs are ignored. Each CA is first known
+    only by the name and the key id in the certificate that it has signed. If its own certificate is among ``others``,
+    the full description replaces that, and its issuer is looked up in turn.
     """
-    # if a CA has an old and a renewed certificate, the one that expires last wins
+    # sorted by expiry, so that the renewed certificate of a CA overwrites its old one below
     unused = sorted(_signers_with_issuers(others), key=lambda candidate: _expiry(candidate.signer))
     signers = [_signer(certificate) if _is_root(certificate) else _issuer(certificate)]
-    for index, wanted in enumerate(signers):  # the list grows while it is read
-        matching = [candidate for candidate in unused if candidate.signer.matches(wanted)]
-        for candidate in matching:
+    for index, wanted in enumerate(signers):  # the loop also visits the issuers that it appends
+        certificates_of_wanted = [candidate for candidate in unused if candidate.signer.matches(wanted)]
+        for candidate in certificates_of_wanted:
             unused.remove(candidate)
             signers[index] = candidate.signer
             is_issuer_listed = any(map(candidate.issuer.matches, signers))
@@ -219,8 +220,8 @@ def _signing_key_id(certificate: x509.Certificate) -> str:
 def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     """Return why a server cannot use a certificate with a private key, both in PEM.
 
-    Return ``None`` if they belong together, or if their algorithm is not supported here. ``key`` can also be
-    ``DERIVED`` followed by the public key, if another host has derived that from the private key.
+    Return ``None`` if they belong together, or if their algorithm is not supported here. If another host has read
+    the private key, ``key`` is only the public key that it has derived, after the marker ``DERIVED``.
     """
     from cryptography import x509  # noqa: PLC0415
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
@@ -247,7 +248,7 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
                 private_block[0], None, unsafe_skip_rsa_key_validation=True
             )
             derived_public_key = private_key.public_key()
-    except TypeError:
+    except TypeError:  # the library raises it for a missing password
         return "key_file is encrypted; the server cannot ask for its password"
     except ValueError:
         return "key_file contains a damaged private key"

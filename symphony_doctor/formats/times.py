@@ -87,7 +87,7 @@ def read_duration(text: str) -> float:
         raise TimeError("It looks like a date. For seconds, add the unit s")
     if _NUMBER.fullmatch(text):
         seconds = float(text)
-    elif not _AMOUNT.sub("", text):
+    elif not _AMOUNT.sub("", text):  # the text has nothing but pairs of a number and a unit
         seconds = sum(float(number) * _seconds_of(unit) for number, unit in _AMOUNT.findall(text))
     else:
         raise TimeError
@@ -137,14 +137,15 @@ def _read_moment(text: str, now: float) -> Time | None:
     time of day with an optional zone.
     """
     if text.lower() == "now":
-        return Time(now, TimeForm.AGE)
+        return Time(now, TimeForm.AGE)  # the same as "0 seconds ago"
     if _UNIX_TIME.fullmatch(text):
         return Time(float(text.removeprefix("@")))
     if digits := _DIGITS_OF_DATE.fullmatch(text):
         day_digits, clock_digits = digits.groups()
         return _read_iso(f"{day_digits}T{clock_digits}" if clock_digits else text)
     if file_name := _IN_FILE_NAME.fullmatch(text):
-        return _read_iso(file_name[1] or file_name[2])
+        stamp_before_suffix, stamp_at_end = file_name.groups()
+        return _read_iso(stamp_before_suffix or stamp_at_end)
     parts = _DAY_AND_CLOCK.fullmatch(text)
     if parts is None:
         return None
@@ -161,7 +162,7 @@ def _read_moment(text: str, now: float) -> Time | None:
 def _read_age(text: str, now: float) -> Time | None:
     """Read a time that is given as its distance from ``now``: ``2 hours ago``, ``90`` or ``2h``; else ``None``."""
     if age := _AGE.fullmatch(text):
-        amount = age[1] or age[2]
+        amount = age[1] or age[2]  # the pattern has two alternatives, each with the duration as its group
         if amount == "0 s":  # the report rounds a very recent time to this
             return Time(now, TimeForm.AGE)
         return Time(now - read_duration(amount), TimeForm.AGE)
@@ -195,8 +196,9 @@ def _read_day_and_clock(day: str, clock: str, zone_name: str, now: float) -> Tim
     candidates = [datetime.combine(candidate, time_of_day, zone).timestamp() for candidate in _days_of(day, today)]
     if not candidates:
         raise TimeError
+    # the latest candidate comes first; a complete date is the only one, and may be in the future
     start = next((candidate for candidate in candidates if candidate <= now), candidates[0])
-    precision_by_colon_count = {1: _MINUTE, 2: 1}
+    precision_by_colon_count = {1: _MINUTE, 2: 1}  # in seconds: 14:08 names a minute, and 14:08:59 a second
     # the doctor prints its own times as 2026-12-30, always in UTC
     is_printed_form = bool(re.fullmatch(r"[0-9]{4}-.*", day))
     return Time(

@@ -29,11 +29,12 @@ async def store_removal(system: JetStream, leader_name: str) -> str:
     with suppress(RequestFailed):
         leader = await read_state(system, leader_name)
         if leader is not None and not _keeps_removed_peers(leader):
-            return ""
+            return ""  # this version stores the removal itself
         if await until(lambda: _has_committed(system, leader_name), timing.ELECTION):
             # The leader now gives the peer's replicas to other servers. An election would drop those proposals
             await asyncio.sleep(timing.HEARTBEAT)
-            if await move_leader(system, "", away_from=leader_name):
+            meta_group = ""  # in place of the name of a stream
+            if await move_leader(system, meta_group, away_from=leader_name):
                 return ""
     return f"The peer can return when {leader_name} restarts. `run` then reports it (JS007)"
 

@@ -90,8 +90,9 @@ async def read_copies(system: JetStream, account: str) -> Copies:
 
     A key counts as trusted only if every server trusts it. A server that responds with an error trusts none.
     """
+    # stop waiting when there are as many responses as the cluster has servers, according to those responses
     responses = await system.servers(_VARZ, _Varz, enough=lambda so_far: len(so_far) >= _server_count(so_far.values()))
-    reports = [varz or _Varz() for varz in responses.values()]
+    reports = [varz or _Varz() for varz in responses.values()]  # an error becomes an empty report
     server_count = _server_count(reports)
     stored_jwts = await look_up(system, account, server_count)
     trusted_keys = frozenset.intersection(*(varz.signers for varz in reports)) if reports else frozenset()

@@ -195,7 +195,7 @@ def _stream_record(server: str, account: str, info: StreamInfo) -> StreamRecord:
         copies={server: info.state.last_seq},
         created=info.created,
         size=info.state.bytes,
-        silent=info.silent,
+        silent=info.silent,  # the seconds since the last contact with each stream that it mirrors or sources
         late=tuple(replica.name for replica in info.cluster.replicas if not replica.is_current),
     )
 
@@ -223,7 +223,7 @@ def _merge_reports(first: StreamRecord, second: StreamRecord) -> StreamRecord:
     """
 
     def authority(report: StreamRecord) -> tuple[bool, int, int]:
-        is_by_leader = report.leader in report.copies
+        is_by_leader = report.leader in report.copies  # `copies` has the servers that the report comes from
         return is_by_leader, report.last, report.messages
 
     consumers: dict[str, ConsumerRecord] = {}

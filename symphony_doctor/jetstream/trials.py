@@ -32,13 +32,14 @@ def trial_name(name: str) -> str:
 
 @asynccontextmanager
 async def trial_stream(client: JetStream, config: Config, *further_keys: str) -> AsyncIterator[Config]:
-    """Yield the configuration of a trial stream for ``config``. A stream of its name is deleted before and afterwards.
+    """Yield the configuration of a trial stream: a tiny one that tests whether the servers would accept ``config``.
 
-    It has the storage, replicas and placement of the original, and the settings that ``further_keys`` name.
+    It has the storage, replicas and placement of the original, and the settings that ``further_keys`` name. The
+    caller creates the stream. A stream of its name is deleted before and afterwards.
     """
     copied_keys = ("storage", "num_replicas", "placement", *further_keys)
     copied_settings = {key: config[key] for key in copied_keys if key in config}
-    # an account can require max_bytes
+    # an account can require max_bytes, so it is 1 if the original has this limit, and otherwise -1 (unlimited)
     limits = {"max_msgs": 1, "max_bytes": min(1, config.get("max_bytes", -1))}
     name = trial_name(config["name"])
     client = replace(client, seconds=RESPONSE)
@@ -60,7 +61,12 @@ async def try_archive(client: JetStream, config: Config, archive: BinaryIO, stat
 
 
 async def try_settings(client: JetStream, config: Config, *, is_clustered: bool) -> None:
-    """Let the server check the settings for an existing stream, as if that were deleted."""
+    """Test whether the server would accept ``config`` if the existing stream of its name were deleted.
+
+    Nothing is changed. The test is a request to restore the stream, which must fail because the stream exists.
+    Raises ``RequestFailed`` if the server refuses it for another reason, or if another stream has one of its
+    subjects.
+    """
     name = config["name"]
     # the server checks settings and limits before it finds the name taken, so that error means success
     expected_errors = set(NAME_TAKEN)
@@ -82,6 +88,7 @@ async def try_consumers(client: JetStream, stream: str, configs: Iterable[Config
     """
 
     async def try_consumer(config: Config) -> None:
+        # no consumer has this name; 0 replicas means as many as the stream has
         trial_config = {**config, "name": trial_name(stream), "num_replicas": 0}
         if "durable_name" in config:
             trial_config["durable_name"] = trial_name(stream)

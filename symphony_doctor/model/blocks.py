@@ -83,7 +83,8 @@ def _split_into_parts(commands: list[Command]) -> list[_Part]:
     exported_login = None
     for command in commands:
         node_hosts = () if command.node is None else (command.node,)
-        shell_hosts = () if command.is_here else node_hosts  # where the command is pasted
+        # where the command is pasted; one about a node may still run on this machine, which is the empty tuple
+        shell_hosts = () if command.is_here else node_hosts
         has_new_heading = command.comment not in {"", previous_heading}
         headings = (command.comment,) if has_new_heading else ()
         previous_heading = command.comment
@@ -92,7 +93,7 @@ def _split_into_parts(commands: list[Command]) -> list[_Part]:
         if command.needs_credentials and login != exported_login:
             exported_login = login
             parts.append(_Part(shell_hosts, headings, task=EXPORT_CREDENTIALS))
-            headings = ()
+            headings = ()  # the heading stands above the export, and is not repeated
 
         if not command.arguments:  # only a heading
             if headings:
@@ -100,6 +101,7 @@ def _split_into_parts(commands: list[Command]) -> list[_Part]:
         elif task := _manual_task(command):
             parts.append(_Part(node_hosts, headings, task=task))
         elif parts and parts[-1].hosts == shell_hosts and _can_follow(parts[-1].commands, command):
+            # the command can be pasted together with the previous ones
             last_part = parts[-1]
             parts[-1] = _Part(shell_hosts, (*last_part.headings, *headings), (*last_part.commands, command))
         else:
@@ -173,9 +175,11 @@ def _chain_commands(commands: tuple[Command, ...]) -> tuple[str, ...]:
 
 
 def _introduction(part: _Part, previous: _Part | None, *, has_hosts: bool) -> str:
-    """Return the sentence above a block, such as "If that worked, on node2: HEADING. TASK".
+    """Return the sentence above a block of commands, such as "If that worked, on node2: HEADING. TASK".
 
-    ``has_hosts`` means that the remedy has commands for nodes, so that a local command must name its machine too.
+    A remedy is printed in parts, each with its hosts, headings, commands, and a task to do by hand. ``previous`` is
+    the part before this one. ``has_hosts`` means that the remedy has commands for nodes, so that a local command
+    must name its machine too. ``harmless`` makes a text safe to print.
     """
     circumstances = []
     if previous is not None:

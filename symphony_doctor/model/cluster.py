@@ -272,6 +272,7 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
         jetstream = self.nats_config.value.jetstream if isinstance(self.nats_config, Seen) else None
         store_dir = posixpath.normpath(jetstream.store_dir.value) if jetstream and jetstream.store_dir else ""
         store_path = self.store.value.path if isinstance(self.store, Seen) else ""
+        # with store_dir "data", the store /opt/symphony/data/jetstream shows the directory /opt/symphony
         relative_part = f"/{store_dir}/jetstream"
         if store_path.startswith("/") and store_path.endswith(relative_part):
             return store_path.removesuffix(relative_part)

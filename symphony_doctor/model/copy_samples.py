@@ -48,7 +48,12 @@ class CopySamples:
         self._versions = {node.version.value for node in nodes if isinstance(node.version, Seen)}
 
     def comparison(self, stream: Stream) -> Comparison:
-        """Return the replicas of a stream with all that their comparison needs, from one sample or from two."""
+        """Return the replicas of a stream, with the facts that are needed to decide whether they have diverged.
+
+        These are the ways in which the stream removes messages, and the most messages that one consumer has yet to
+        acknowledge (``outstanding``). A single sample adds whether it was taken long after the last message
+        (``is_quiet``). Two samples add the earlier state of each replica, and the seconds between them.
+        """
         replicas = self.of(stream)
         removals = Removals.of(stream.config)
         outstanding = self._outstanding.get((stream.account, stream.name), 0) if removals.is_consumed else 0
@@ -145,22 +150,23 @@ class CopySamples:
     ) -> Iterator[Copy]:
         """Yield the followers that can count as current, because they have stored every message of the earlier sample.
 
-        Under load, a leader reports a follower as current only at times. A server can also be unhealthy because of
-        another stream. Its replica may then have missed deletions, so it counts only if it seems to lack messages
-        itself.
+        This is needed because, under load, a leader reports a follower as current only at times. ``replicas`` and
+        ``before`` are by node, in this sample and in the earlier one.
         """
         leader = replicas.get(self.leader(stream))
         if leader is None:
             return
         highest_sequence_before = max((replica.last for replica in before.values()), default=0)
-        for replica, peer in self.followers(stream, replicas):
+        for replica, reported_by_leader in self.followers(stream, replicas):
             earlier = before.get(replica.node)
             has_caught_up = replica.last >= highest_sequence_before
-            is_following = earlier is not None and (peer.current or replica.last > earlier.last)
+            is_following = earlier is not None and (reported_by_leader.current or replica.last > earlier.last)
             if not has_caught_up or not is_following:
                 continue
-            seems_to_lack = replica.removed > leader.removed and not removes_acknowledged(stream.config)
-            if replica.node in self.healthy or seems_to_lack:
+            # A server can be unhealthy because of another stream. Its replica may then have missed deletions, and so
+            # have extra messages. It counts only in the opposite case: if it has removed more than the leader.
+            seems_to_lack_messages = replica.removed > leader.removed and not removes_acknowledged(stream.config)
+            if replica.node in self.healthy or seems_to_lack_messages:
                 yield replica
 
     @cached_property

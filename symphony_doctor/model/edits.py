@@ -30,6 +30,7 @@ def action_of_edits(edits: Sequence[Edit]) -> tuple[str, tuple[tuple[str, str], 
     if any("," in node for node in changes_by_node):
         return None  # in the parameter "nodes", such a name would be a list of other nodes
     _, first_change = node_changes[0]
+    # the value of a "copy" is the name of the node to copy from
     value_parameter = "from" if first_change.operation == "copy" else "value"
     parameters = {
         "file": edits[0].files[0],
@@ -41,7 +42,8 @@ def action_of_edits(edits: Sequence[Edit]) -> tuple[str, tuple[tuple[str, str], 
     # the parameters above cannot express an old value, or changes that differ between the nodes
     if first_change.old or any(change != first_change for _, change in node_changes):
         parameters["changes"] = json.dumps(msgspec.to_builtins(node_changes))
-    action = COPY_IDENTITY if first_change.key in IDENTITY else SET
+    is_identity_setting = first_change.key in IDENTITY  # these have an action of their own
+    action = COPY_IDENTITY if is_identity_setting else SET
     return action, tuple(parameters.items())
 
 

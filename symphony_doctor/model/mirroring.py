@@ -67,9 +67,10 @@ class Origins:
         return tuple(stream for stream in originals or mirrors if stream.account != mirror.account)
 
     def refill(self, mirror: Stream) -> Refill:
-        """Return how much of a mirror its origin could restore if the mirror restarted empty."""
+        """Return how much of a mirror its origin (the mirrored stream) could restore if the mirror restarted empty."""
         if is_system_view(mirror.config.mirror or "", mirror.config.storage):
-            return Refill.WHOLE
+            return Refill.WHOLE  # Symphony creates a user's view of a system bucket again
+        # several accounts can export a stream of the mirrored name, so there can be several possible origins
         results = {_refill_from(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
         if len(results) == 1:
             return results.pop()
@@ -77,7 +78,8 @@ class Origins:
             return Refill.UNKNOWN  # the possible origins disagree, or no server reports the mirror
         # no origin was found
         if not mirror.state.messages:
-            return Refill.WHOLE
+            return Refill.WHOLE  # an empty mirror has nothing to lose
+        # a deleted origin restores nothing, but an external one may exist where the doctor does not see it
         is_origin_deleted = self._knows_all_streams and not setting(mirror.config, "mirror.external.api")
         return Refill.PARTIAL if is_origin_deleted else Refill.UNKNOWN
 
@@ -138,6 +140,7 @@ def _origin_lacks_messages(mirror: StreamState, origin: StreamState, now: float)
         return True  # the origin was deleted and created again
     sequences_ahead = mirror.last_sequence - origin.last_sequence
     begins_earlier = mirror.first_sequence < origin.first_sequence
+    # a mirror that is ahead was read later, so its newest messages do not count
     has_more_messages = mirror.messages - max(0, sequences_ahead) > origin.messages
     if sequences_ahead < 0 and any(number(origin.config, key) for key in LIMITS):
         # An origin with limits has already replaced messages that a mirror which is behind still has. So only the

@@ -83,7 +83,7 @@ class Prober:
         for index in self._clients:
             self._results[index] = replace(self._results[index], messages=untried)
         deliveries = (deliver(sender, receiver) for sender, receiver in product(self._clients, repeat=2))
-        await _in_turn(deliveries, _STEP_PATIENCE_SECONDS)
+        await _in_turn(deliveries, _STEP_PATIENCE_SECONDS)  # one after another, but a slow one holds up no others
 
     async def _use_bucket(self, bucket: Bucket) -> None:
         """Create the bucket. Let each client write its own index as a key, and then read the key of the next client."""

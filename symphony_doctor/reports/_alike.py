@@ -47,13 +47,15 @@ def differences(texts: Sequence[str]) -> list[tuple[str, ...]]:
 def on_all(texts: Sequence[str]) -> str:
     """Merge texts that differ only in one "on NODE" into one text that names all the nodes.
 
-    Equal texts give that text. Return an empty string if the texts differ in any other way.
+    "Restart it on a" and "Restart it on b" give one text with a list of a and b. Equal texts give that text. Return an
+    empty string if the texts differ in any other way.
     """
+    # for each place at which the texts differ, the word that each of them has there
     match differences(texts):
         case []:
             return texts[0]
-        case [nodes] if _WORD.split(texts[0]).count(nodes[0]) == 1:
-            # a node that a comma or "and" follows is already part of a list, and must not match
+        case [nodes] if _WORD.split(texts[0]).count(nodes[0]) == 1:  # one place, whose word occurs nowhere else
+            # the whole name after "on"; a node that a comma or "and" follows is already part of a list
             first_node = re.compile(rf"(?<=\bon ){re.escape(nodes[0])}(?![\w,-]|\.\w| and )")
             merged, replacement_count = first_node.subn(lambda _: short_list(nodes), texts[0])
             return merged if replacement_count else ""

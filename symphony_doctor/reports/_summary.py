@@ -101,7 +101,7 @@ _SOURCES: Final = {"files": "files", "nats": "NATS", "info": "INFO"}
 _LABELS: Final = {**_SOURCES, "http": "HTTP", "account": "STATZ"}
 """The names of all sources. UI ports are listed only if they responded, because a check reports the others."""
 
-_NARROWED: Final = "This covers only the selected checks, not the whole cluster"
+_ONLY_SELECTED_CHECKS_DOUBT: Final = "This covers only the selected checks, not the whole cluster"
 
 _OUTCOMES: Final = {
     "passed": Status.PASSED,
@@ -208,6 +208,7 @@ def counted_verdict(report: Report) -> Verdict:
         failure = "No check ran" if was_any_node_read else "Could not connect to any node"
         return Verdict(". ".join([failure, *doubts]), severity, proven=False)
 
+    # a run that compares with an earlier report lists the findings that both have apart from the new ones
     baseline_findings = report.since.still if report.since else ()
     older_problems = [older for older in baseline_findings if older.severity > Severity.INFO]
     if older_problems:
@@ -217,6 +218,7 @@ def counted_verdict(report: Report) -> Verdict:
         worst = max(older.severity for older in older_problems)
         return Verdict(". ".join([nothing_new, *doubts]), worst, proven=False)
 
+    # the commands `probe` and `verify` have verdicts of their own
     if report.overview.probe is not None:
         return _probe_verdict(report, report.overview.probe, severity)
     if report.overview.verified is not None and not report.findings:
@@ -227,7 +229,8 @@ def counted_verdict(report: Report) -> Verdict:
 def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
     """Return the verdict of a diagnosis that has found nothing but notes.
 
-    The cluster is called healthy if there are no doubts, or if they come only from limited access.
+    ``doubts`` are sentences on what the run did not cover. The cluster is called healthy if there are none, or if
+    they come only from limited access. After a timeout, the diagnosis is called incomplete.
     """
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
     ending = f"{notes}{muted_words(report)}"
@@ -240,6 +243,7 @@ def _verdict_without_problems(report: Report, severity: Severity | None, doubts:
         optional_count = len(_optional_checks(report))
         skipped = f", {optional_count} skipped" if optional_count else ""
         return Verdict(f"Healthy: {_passed_checks_text(report)}{skipped}{ending}", severity, proven=True)
+    # such as "from node1" or "without the system account"; empty unless limited access is the only doubt
     limit = "" if report.is_narrowed else partial_view(report)
     if limit:
         return Verdict(f"Healthy as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity, proven=True)
@@ -249,7 +253,8 @@ def _verdict_without_problems(report: Report, severity: Severity | None, doubts:
 def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
     """Return the verdict of a diagnosis that has found no problem, but did not check everything.
 
-    It counts as proven only if the user selected some checks, and all of these passed.
+    ``doubts`` are the sentences that say what was not covered. The verdict counts as proven only if the user has
+    narrowed the run to some checks, all of these passed, and that selection is the only doubt.
     """
     if report.has_unread_config:
         # a node whose configuration is unknown may be down
@@ -268,7 +273,7 @@ def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[st
     else:
         check_counts = _passed_checks_text(report)
     text = ". ".join([f"{opening}{check_counts}{muted_words(report)}", *doubts])
-    return Verdict(text, severity, proven=doubts == [_NARROWED] and not skipped)
+    return Verdict(text, severity, proven=doubts == [_ONLY_SELECTED_CHECKS_DOUBT] and not skipped)
 
 
 def _passed_checks_text(report: Report) -> str:
@@ -324,12 +329,14 @@ def access_problems(report: Report) -> tuple[str, ...]:
 
 
 def _nodes_by_access_problem(report: Report) -> dict[str, dict[str, None]]:
-    """Map the sentence about each denied access to the nodes that have it, as an ordered set."""
+    """Map the sentence about each denied access to the nodes that have it, as an ordered set.
+
+    A sentence ends with advice on getting the access, unless the report already suggests a command for that.
+    """
     denied_places = _denied_places(report)
     was_login_accepted = any("nats" in node.sources for node in report.nodes)
     has_identity_fault = any(area_of(reported.code) == "Identity" for reported in report.findings)
-    # in both cases, a rejected login is a fault of the cluster and not of the credentials
-    are_credentials_good = was_login_accepted or has_identity_fault
+    is_rejection_fault_of_cluster = was_login_accepted or has_identity_fault
     offers_better_access = report.next_command and not report.next_reads_nodes
 
     nodes_by_problem: dict[str, dict[str, None]] = {}
@@ -337,10 +344,12 @@ def _nodes_by_access_problem(report: Report) -> dict[str, dict[str, None]]:
         missing = gap.missing
         if missing.reason not in _ACCESS_ADVICE or gap.node is None:
             continue  # it is not about the access to a node
-        if are_credentials_good and missing.reason in {*_REJECTED, Reason.NOT_SYSTEM_ACCOUNT}:
-            continue
+        was_login_rejected = missing.reason in _REJECTED
+        blames_credentials = was_login_rejected or missing.reason is Reason.NOT_SYSTEM_ACCOUNT
+        if blames_credentials and is_rejection_fault_of_cluster:
+            continue  # other credentials would not help
         # without the address, all nodes that reject the credentials share one sentence
-        where = "" if missing.reason in _REJECTED else denied_places.get((gap.node, missing.reason), missing.where)
+        where = "" if was_login_rejected else denied_places.get((gap.node, missing.reason), missing.where)
         problem = sentence(missing.reason, where, missing.detail, missing.name)
         if not offers_better_access:
             problem += _ACCESS_ADVICE[missing.reason]
@@ -535,19 +544,20 @@ def _coverage_doubts(report: Report) -> list[str]:
         doubts.append(skipped_words(report))
     elif incomplete_nodes:
         doubts.append(f"Some data of {plural(len(incomplete_nodes), 'node')} could not be read")
-    if report.unseen:
+    if report.unseen:  # requested evidence that is missing and belongs to no node
         doubts.append(f"{plural(len(report.unseen), 'given source')} could not be used")
-    if report.problems:
+    if report.problems:  # such as a broken plugin
         doubts.append(f"{plural(len(report.problems), 'input')} could not be used")
     if report.is_narrowed:
-        doubts.append(_NARROWED)
+        doubts.append(_ONLY_SELECTED_CHECKS_DOUBT)
     return doubts
 
 
 def skipped_words(report: Report) -> str:
     """Return one sentence, without its full stop, on how many checks were skipped and why.
 
-    The reason is omitted if another line of the report states it, or offers the command that removes it.
+    The reason is omitted if another line of the report states it, or offers the command that removes it. Optional
+    checks are counted, but never give the reason. A skipped check can have passed on the nodes that it could read.
     """
     skipped = skipped_checks(report)
     if not skipped:
@@ -562,16 +572,19 @@ def skipped_words(report: Report) -> str:
     is_explained_elsewhere = bool(report.next_command or access_problems(report))
     passed_on_some_nodes = any(result.passed_on for result in skipped)
     if needed and is_explained_elsewhere and passed_on_some_nodes:
-        return counts(skipped, "check")
+        return counts(skipped, "check")  # only numbers, with the partly passed checks apart from the skipped ones
 
     count_text = f"{plural(len(skipped), 'check')} skipped"
     is_reason_known = any(result.gaps for result in needed)
-    if report.timeouts or access_problems(report) or not is_reason_known:
+    is_reason_on_other_line = report.timeouts or access_problems(report)
+    if is_reason_on_other_line or not is_reason_known:
         return count_text
 
     partly_passed = [result for result in needed if result.passed_on]
-    if 2 * len(partly_passed) > len(skipped):
-        return _uncovered_nodes_text(partly_passed, len(skipped) - len(partly_passed))
+    have_most_partly_passed = 2 * len(partly_passed) > len(skipped)
+    if have_most_partly_passed:
+        fully_skipped_count = len(skipped) - len(partly_passed)
+        return _uncovered_nodes_text(partly_passed, fully_skipped_count)
     lead = "; main reason" if len(skipped) > 1 else ""
     return f"{count_text}{lead}: {main_reason(needed)}"
 

@@ -59,6 +59,7 @@ def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, 
     lines += ["", summary]
 
     skipped_checks = [check for check in checks if check.code in skipped_codes]
+    # A hint says what would let these checks run. One such as "--creds FILE" or "a second --creds" needs a verb.
     for hint, codes in _codes_by_hint(cluster, skipped_checks):
         names_option_or_command = hint.startswith(("-", "a ", "`"))
         advice = f"use {with_doctor_commands(hint)}" if names_option_or_command else hint

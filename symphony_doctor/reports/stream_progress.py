@@ -33,7 +33,8 @@ class Progress:
         self._clock = clock
         self._print_line = tell
         self._began = self._reported_at = clock()
-        self._finished_streams = self._finished_bytes = self._reused_bytes = 0
+        self._finished_streams = self._finished_bytes = 0
+        self._reused_bytes = 0  # of streams that ended without any transfer; they do not count for the speed
         self._bytes_by_running_stream: dict[object, int] = {}
 
     def advance(self, stream: object, count: int, size: int) -> None:

@@ -52,7 +52,11 @@ class Contradictions(Struct, frozen=True):
 
 
 def contradictions(observations: Iterable[Observation]) -> Contradictions:
-    """Return the contradictions among the observations of one sample."""
+    """Return the contradictions among the observations of one sample: signs that the cluster changed meanwhile.
+
+    These are disputed leaders, restarted servers, accounts that are not on disk yet, and servers without a route
+    between them. The result also tells whether a second sample is worth waiting for.
+    """
     observations = tuple(observations)
     servers = [observation for observation in observations if isinstance(observation, ServerAnswers)]
     files = [observation for observation in observations if isinstance(observation, NodeFiles)]
@@ -85,7 +89,8 @@ def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> 
     second = contradictions(observations)
     electing = _servers_in_elections(first, second)
     restarting = _restarting_servers(first, second)
-    # two servers that really share a name have the same ids in both samples
+    # Only a name with an id that the first sample lacks has restarted: two servers that really share a name have the
+    # same ids in both samples. The empty id is not a real one; it marks a server that was gone at some request.
     with_new_id = {name for name, ids in second.restarted.items() if not ids <= {"", *first.restarted.get(name, ())}}
 
     stable: list[Observation] = []
@@ -150,7 +155,11 @@ def _without_unstable_probe(probe: RouteProbe, restarting: set[str]) -> RoutePro
 def _without_unstable_answers(
     answers: ServerAnswers, electing: Mapping[str, _RaftGroup], restarting: set[str]
 ) -> ServerAnswers:
-    """Replace a server's responses by ``Missing``: most of them if it is restarting, only JSZ during an election."""
+    """Replace those responses of a server by ``Missing`` that a restart or an election has made unreliable.
+
+    For a server in ``restarting``, that is most of them. For a server in ``electing``, it is only JSZ. ``electing``
+    has, by server name, the Raft group whose leader has changed: ``("meta",)`` or ``("stream", account, name)``.
+    """
     name = answers.server_name or ""
     if name in restarting:
         why = Missing.of(Reason.RESTARTED, name=name)
@@ -195,9 +204,10 @@ def _leader_reports(answers: Iterable[ServerAnswers]) -> Iterator[tuple[_RaftGro
 
 
 def _restarted_servers(servers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
-    """Return the ids of each server name that has reported several: a server gets a new id at each start.
+    """Return the servers that restarted during the sample, by name, each with the ids that it has reported.
 
-    An empty id is added for a server that answered one request, and was gone at a later one.
+    A server gets a new id at each start, so several ids show a restart. A server that answered one request, and was
+    gone at a later one, gets an empty id as its second.
     """
     ids_by_name: dict[str, set[str]] = {}
     for answers in servers:
@@ -235,7 +245,8 @@ def _half_started_servers(
 ) -> dict[str, frozenset[str]]:
     """Return the servers whose route port responds while their client port refuses. That state is transient.
 
-    Each name has the server's id and an empty one, so that it counts as restarted.
+    The result maps each name to the server ids that were seen under it. More than one id means a restart. So an
+    empty id is added to the real one, and the caller treats the server as restarted.
     """
     name_by_directory = {node.directory: node.server_name for node in files}
     refusing_names = set()

@@ -239,7 +239,7 @@ async def run_in_thread(work: Callable[[], T], deadline: Deadline) -> T:
             await asyncio.wait({future}, timeout=min(deadline.remaining, _PROGRESS_INTERVAL))
             if future.done() or activity.has_advanced():
                 deadline.note_progress()
-        return await asyncio.wait_for(future, 0)
+        return await asyncio.wait_for(future, 0)  # the result if it is done, else TimeoutError at once
     finally:
         future.cancel()
 

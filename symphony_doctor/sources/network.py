@@ -119,7 +119,7 @@ class _Network:
         self._files = files
         self._address_map = address_map
         self._reading = reading
-        self._with_progress = reading.control.do
+        self._with_progress = reading.control.do  # runs a query, and shows it in the progress display
         self._configs = _readable_configs(files)
         # only the certificate files of this machine can be loaded; the directory of a container can be here too
         local_nodes = [node for node in files if "://" not in node.directory]
@@ -137,33 +137,45 @@ class _Network:
 
         If the files of some nodes may be missing, also search for those nodes. ``signers`` make the users for a login.
         """
-        files = self._files
-        clients = unique(given_first(self._request.servers, client_addresses(files, self._address_map)))
+        clients = unique(given_first(self._request.servers, client_addresses(self._files, self._address_map)))
+        self._begin_client_greetings(clients)
+        self._begin_route_probes()
+        # the system account reaches every server through the routes, so it needs no further addresses
+        may_have_system_account = self._request.credentials is not None or signers.system is not None
+        if self._may_lack_nodes and not may_have_system_account:
+            self._follow_advertised(clients or default_addresses(self._files, self._address_map))
+        self._tasks.begin("servers", self._query_servers(signers))
+        self._begin_ui_queries()
+        self._begin_certificate_queries(clients)
+
+    def _begin_client_greetings(self, clients: Iterable[Address]) -> None:
+        """Have the server finder greet the known client ports, and try the default addresses as guesses."""
         for address in clients:
             self._finder.ask(address)
-        for guessed_address in default_addresses(files, self._address_map):
+        for guessed_address in default_addresses(self._files, self._address_map):
             self._finder.follow(guessed_address)
 
+    def _begin_route_probes(self) -> None:
+        """Probe each configured route. If nodes may be missing, also search for the client port behind each route."""
         for route in self._routes:
             self._tasks.begin(("route", route), self._probe_route(*route))
             if self._may_lack_nodes:
                 self._finder.search(("peer", route), partial(self._find_peer_client_port, *route))
-        # the system account reaches every server through the routes, so it needs no further addresses
-        may_have_system_account = self._request.credentials is not None or signers.system is not None
-        if self._may_lack_nodes and not may_have_system_account:
-            self._follow_advertised(clients or default_addresses(files, self._address_map))
-        self._tasks.begin("servers", self._query_servers(signers))
 
-        for address in given_first(self._request.uis, ui_addresses(files, self._address_map)):
+    def _begin_ui_queries(self) -> None:
+        """Query each UI port that belongs to a known node. If nodes may be missing, also search for their UI ports."""
+        for address in given_first(self._request.uis, ui_addresses(self._files, self._address_map)):
             belongs_to_node = address.directory is not None or address.client is not None
             if belongs_to_node:
                 self._tasks.begin(("ui", address), self._query_ui(address))
         if self._may_lack_nodes:
             self._tasks.begin("UI ports of peers", self._find_peer_uis())
 
+    def _begin_certificate_queries(self, clients: Iterable[Address]) -> None:
+        """Read the certificates of the nodes' WebSocket and UI ports, at the hosts of their client ports."""
         host_by_directory = {address.directory: address.host for address in clients if address.directory is not None}
-        websocket_ports = ports.websockets_of_files(files, host_by_directory, self._address_map)
-        ui_ports = ports.interfaces(files, host_by_directory, self._address_map)
+        websocket_ports = ports.websockets_of_files(self._files, host_by_directory, self._address_map)
+        ui_ports = ports.interfaces(self._files, host_by_directory, self._address_map)
         for port in (*websocket_ports, *ui_ports):
             self._start_certificate_query(port)
 
@@ -179,6 +191,7 @@ class _Network:
         from symphony_doctor.sources.host.proxy_processes import served_here  # noqa: PLC0415
         from symphony_doctor.sources.path_targets import find_targets  # noqa: PLC0415
 
+        # a preliminary model of the cluster, from what was read so far
         cluster = request.outline([*self._files, *self.observations])
         local_balancers = served_here(items_of(cluster.load_balancers))
         targets = find_targets(cluster, request.urls, self._address_map, local_balancers)
@@ -193,7 +206,9 @@ class _Network:
                 paths = await walker.walk_all(targets)
             return WalkedPaths(Seen(paths, "connections"))
 
-        self.observations.append(await self._with_progress("clients", "connecting", request.seconds, walk, WalkedPaths))
+        if_interrupted = WalkedPaths  # it is called with the reason why the results are missing
+        walked_paths = await self._with_progress("clients", "connecting", request.seconds, walk, if_interrupted)
+        self.observations.append(walked_paths)
 
     def _accepted_user(self) -> Credentials | None:
         """Return the first user whose login has worked in this sample; ``None`` without one."""
@@ -234,6 +249,7 @@ class _Network:
         greet = partial(info.greet_route, *reachable_at, Deadline.after(seconds), is_plain=is_plain)
 
         async def probe_from(origin: str) -> RouteProbe | None:
+            """Probe the address from the node ``origin``; ``None`` if the run is interrupted."""
             with as_route_of(origin):
                 answer = await self._with_progress("routes", f"connecting to {address}", seconds, greet, lambda _: None)
             return None if answer is None else RouteProbe(address, answer.greeting, answer.certificate)
@@ -243,6 +259,7 @@ class _Network:
         probes = {origin: probe for origin, probe in zip(origins, results, strict=True) if probe is not None}
         greetings = [probe.answer.value for probe in probes.values() if isinstance(probe.answer, Seen)]
         if not greetings:
+            # the route fails from everywhere, so the failures need not name a node
             self.observations += probes.values()
             return None
         # the route works from some node, so each failure must name the node that it comes from
@@ -270,21 +287,22 @@ class _Network:
         """
         if self._address_map.route(host, port) != (host, port):
             return  # the address is in the container network of a node that is already known
+        # if this route is being probed already, that task is reused
         probe = self._tasks.begin(("route", (host, port)), self._probe_route(host, port))
         guessed_ports = [config.client.port for config in self._configs[:1] if config.client is not None]
         done, _ = await asyncio.wait({probe}, timeout=brief(self._request.seconds))
         has_greeted = bool(done) and probe.result() is not None
         if not has_greeted and host not in LOOPBACK_HOSTS:
-            # a firewall may block the route port alone
+            # a firewall may block the route port alone, so try the guess after this short wait already
             for client_port in guessed_ports:
                 self._finder.follow(Address(host, client_port))
 
-        greeting = await asyncio.shield(probe)
+        greeting = await asyncio.shield(probe)  # the probe is shared, so cancelling this search must not cancel it
         if greeting is None:
             return
         advertised = filter(None, map(route_address, greeting.connect_urls))
         advertised_ports = [client_port for _, client_port in advertised]
-        for client_port in advertised_ports[:1] or guessed_ports:
+        for client_port in advertised_ports[:1] or guessed_ports:  # the first advertised address is the server's own
             self._finder.follow(Address(host, client_port), greeting.server_id)
 
     def _follow_advertised(self, addresses: Iterable[Address]) -> None:
@@ -293,9 +311,10 @@ class _Network:
             self._finder.search(("advertised", address.text), partial(self._follow_advertised_by, address))
 
     async def _follow_advertised_by(self, address: Address) -> None:
-        """Pass the addresses in one server's greeting to the server finder, except those that a route leads to.
+        """Greet the server at ``address``, and have the server finder try the client addresses that it advertises.
 
-        A server behind a route is greeted under the host name in the route, because certificates contain that name.
+        An address of a server that a configured route leads to is left out. That server is greeted under the host
+        name in the route instead, because certificates contain that name.
         """
         greet = partial(self._finder.greetings.of, address)
         if_interrupted = partial(unreachable_address, address)
@@ -362,7 +381,8 @@ class _Network:
         """
         request = self._request
         given_users = tuple(filter(None, (request.credentials, *request.further_credentials)))
-        has_login = bool(given_users or request.repair_credentials) or signers != Signers()
+        has_seeds = signers != Signers()
+        has_login = bool(given_users or request.repair_credentials) or has_seeds
         if not has_login and not any(node.has_monitoring_port for node in self._files):
             greetings = [answers async for answers in self._finder.results()]
             self.observations += greetings
@@ -393,7 +413,7 @@ class _Network:
         def with_tls(user: Credentials) -> Credentials:
             return replace(user, tls=self._tls)
 
-        # pauses make a gentle diagnosis of a large cluster long
+        # the users from seeds must not expire during a gentle diagnosis, whose pauses make it long on a large cluster
         lifetime = 8 * LIFETIME if self._request.is_gentle else LIFETIME
         system_user, symphony_user = signers.users(lifetime)
         self._users = [(user, Means.SYSTEM_CREDENTIALS) for user in given_users]

@@ -35,10 +35,11 @@ class SlowReads:
         self._failed_timeouts.pop(place, None)
 
     def extend(self, place: str, usual: float, reason: Missing, *, has_answered: bool = False) -> bool:
-        """Give a node a longer timeout after one has expired, and return true. Return false if it has had all retries.
+        """Give the node at ``place`` a longer timeout after one has expired. Return whether the caller should retry.
 
         ``usual`` is the normal timeout in seconds. Every node gets one retry; only a host that has answered at some
-        time gets a second, longer one. ``reason`` is printed when the doctor gives up.
+        time gets a second, longer one. A timeout that has failed before is not granted again. ``reason`` is printed
+        when the doctor gives up.
         """
         expired_timeout = self.seconds(place, usual)
         retry_timeouts = [max(_FIRST_RETRY, 2 * usual)]

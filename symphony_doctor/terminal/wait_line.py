@@ -20,7 +20,7 @@ _NEXT_MESSAGE_SECONDS: Final = 60.0
 _ELLIPSIS: Final = " ..."
 _ERASE_LINE: Final = "\r\x1b[K"
 
-_SHOWN: Final[ContextVar[Wait | None]] = ContextVar("shown_wait", default=None)
+_CURRENT_WAIT: Final[ContextVar[Wait | None]] = ContextVar("shown_wait", default=None)
 
 
 class Wait:
@@ -49,13 +49,14 @@ class Wait:
 
 @asynccontextmanager
 async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str], None]) -> AsyncIterator[Wait]:
-    """Show a wait while the block runs. ``clean`` makes its line safe to print.
+    """Show that the doctor waits for ``goal`` while the block runs. ``clean`` makes the line safe to print.
 
-    A terminal gets one line that is updated, and erased at the end. Otherwise ``log`` gets a line for a long wait.
+    A terminal gets one line that is updated, and erased at the end. Otherwise ``log`` gets a line for a long wait. A
+    wait inside another one uses the display of the outer one.
     """
     wait = Wait(goal)
-    outer = _SHOWN.get()
-    token = _SHOWN.set(wait)
+    outer = _CURRENT_WAIT.get()
+    token = _CURRENT_WAIT.set(wait)
     if outer is not None:
         # the outer wait already has a display, and shows this more specific wait for now
         outer.inner = wait
@@ -63,7 +64,7 @@ async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str],
             yield wait
         finally:
             outer.inner = None
-            _SHOWN.reset(token)
+            _CURRENT_WAIT.reset(token)
         return
     display = _redraw(wait, clean) if is_screen(sys.stderr) else _log_changes(wait, log)
     display_task = asyncio.create_task(display)
@@ -72,12 +73,12 @@ async def wait_line(goal: str, clean: Callable[[str], str], log: Callable[[str],
     finally:
         display_task.cancel()
         erase_wait_line()
-        _SHOWN.reset(token)
+        _CURRENT_WAIT.reset(token)
 
 
 def is_wait_shown() -> bool:
     """Tell whether a wait uses the last line of the terminal."""
-    return _SHOWN.get() is not None and is_screen(sys.stderr)
+    return _CURRENT_WAIT.get() is not None and is_screen(sys.stderr)
 
 
 def erase_wait_line() -> None:

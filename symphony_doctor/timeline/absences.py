@@ -115,6 +115,7 @@ class Witnesses:
         A closed route gives the exact time. But a host that loses its power closes no connection, so an earlier
         election for one of the node's streams gives an estimate.
         """
+        # `self.closed` has the closed routes in the peers' logs, sorted by time
         first = bisect_right(self.closed, after, key=_CLOSED_AT)
         last = bisect_right(self.closed, before, key=_CLOSED_AT)
         closing_times = (entry.at for peer, entry in self.closed[first:last] if self._is_loss(node, peer, entry))
@@ -123,6 +124,7 @@ class Witnesses:
         replaced_at = next((election.at for election in elections if election.former_leader == node), None)
         # if the route stayed open for longer than a dead one can, the election had another reason
         if replaced_at is not None and (closed_at is None or closed_at - replaced_at < _STALE):
+            # the node was gone already while its followers waited for its heartbeats
             return NoticedLoss(max(after, replaced_at - _FIRST_ELECTION), is_estimated=True)
         return None if closed_at is None else NoticedLoss(closed_at, is_estimated=False)
 
@@ -156,14 +158,16 @@ def _stream_elections(histories: Sequence[NodeHistory]) -> list[StreamElection]:
 def _servers_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
     """Return the name of the server at each remote host that routes lead to, where that is unambiguous.
 
-    A log line or a running server can name it. Otherwise it is the only server whose own log lacks that host.
+    A log line about a route, or a running server's list of routes, can name it. Otherwise it is found by elimination:
+    a server logs routes only to other hosts, so it is the only server whose own log lacks that host.
     """
     names_by_host: defaultdict[str, set[str]] = defaultdict(set)
     logged_by: defaultdict[str, set[str]] = defaultdict(set)
     for history in histories:
         for entry in history.of(EntryKind.ROUTE_CLOSED, EntryKind.ROUTE_OPENED):
-            names_by_host[entry.about].add(entry.peer)
-            logged_by[entry.about].add(history.node.peer_name)
+            remote_host = entry.about
+            names_by_host[remote_host].add(entry.peer)  # empty if the line does not name the server
+            logged_by[remote_host].add(history.node.peer_name)
         for route in items_of(history.node.routes):
             for connection in route.details:
                 names_by_host[connection.host].add(route.remote_name)
@@ -171,7 +175,8 @@ def _servers_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
     server_by_host = {}
     for host, names in names_by_host.items():
         is_loopback = host.startswith("127.") or host == "::1"
-        candidates = (names - {""}) or (all_servers - logged_by[host])
+        stated_names = names - {""}
+        candidates = stated_names or (all_servers - logged_by[host])
         if not is_loopback and len(candidates) == 1:
             (server_by_host[host],) = candidates
     return server_by_host
@@ -180,22 +185,25 @@ def _servers_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
 def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence]:
     """Yield the periods from each end of a node's server until it was ready again, according to its own log.
 
-    A start without a logged end before it means that the server was killed. The peers' logs then show when. The last
-    period is open if the server has not returned.
+    An end is a line on a stop, a crash, a kill, or the disabling of JetStream. A start without such a line before it
+    means that the server was killed. The peers' logs then show when. The last period is open if the server has not
+    returned.
     """
     if history.lane.covered is None:
-        return
+        return  # the node has no log with times
     kernel_kills = [entry.at for entry in history.of(EntryKind.KERNEL_KILL)]
     pending_end: Event | None = None  # the end from which the server has not returned yet
     last_alive_at: float | None = None
     last_start_at: float | None = None
     for entry in history.entries:
-        is_from_server = entry.kind not in OF_HOST
+        is_from_server = entry.kind not in OF_HOST  # systemd or the kernel can have logged the others
         if entry.kind in _ENDS:
+            # of several lines about one end, the first counts
             pending_end = pending_end or _logged_end(history.name, entry, kernel_kills)
         elif entry.kind is EntryKind.STARTED:
             is_same_start_again = last_start_at is not None and entry.at - last_start_at < _SAME_MOMENT / 10
             if pending_end is None and last_alive_at is not None and not is_same_start_again:
+                # the server ran before, and starts without having logged an end
                 pending_end = _unlogged_end(history.name, peer_logs, kernel_kills, last_alive_at, entry.at)
             last_start_at = entry.at
         elif entry.kind is EntryKind.READY and pending_end is not None:
@@ -205,6 +213,8 @@ def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence
             pending_end = None  # the server went on, so that fatal line was not its end
         if is_from_server:
             last_alive_at = max(entry.until, last_alive_at or 0.0)
+
+    # the server may also have been killed after its last line
     log_begin, log_end = history.lane.covered
     pending_end = pending_end or _unlogged_last_end(history, peer_logs, kernel_kills, last_alive_at or log_begin)
     # a server that has disabled JetStream still runs, but is absent from all Raft groups
@@ -257,10 +267,11 @@ def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> 
     A period ends when the route is open again. It stays open if the peer itself stops before, or its log ends.
     """
     history_by_name = {history.name: history for history in histories}
+    # by node: the times at which its server has ended, and as the last item the end of its log
     end_times = {history.name: _end_times(history) for history in histories}
     absent_until: dict[str, float] = {}
-    for peer, entry in peer_logs.closed:
-        node = peer_logs.peer_of(entry)
+    for peer, entry in peer_logs.closed:  # each line on a closed route, with the node that has logged it
+        node = peer_logs.peer_of(entry)  # the other end of that route
         if not node or history_by_name[node].covers(entry.at):
             continue  # the node is unknown, or its own log says more
         if entry.at <= absent_until.get(node, 0.0):
@@ -271,8 +282,8 @@ def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> 
         next_end = min(bisect_right(ends_of_peer, entry.at - _SAME_MOMENT), len(ends_of_peer) - 1)
         observed_until = ends_of_peer[next_end]
         until = observed_until if reopened_at is None else min(reopened_at, observed_until)
-        has_peer_stopped = observed_until in ends_of_peer[:-1]
-        lasts_to_end_of_log = reopened_at is None and not has_peer_stopped
+        *peer_stop_times, _log_end = ends_of_peer
+        lasts_to_end_of_log = reopened_at is None and observed_until not in peer_stop_times
         is_more_than_an_instant = until - entry.at > _SAME_MOMENT / 10
         if is_more_than_an_instant or lasts_to_end_of_log:
             absent_until[node] = until
@@ -291,22 +302,26 @@ def stalled_periods(
     """Yield the periods in which a running server complained that its streams had no quorum.
 
     A server complains only some seconds after the loss, and does not log the recovery, so both times are estimated.
-    ``down`` are the periods in which any node was down, and ``too_few`` those in which half of the nodes were.
+    ``down`` are the periods in which any node was down, and ``too_few`` those in which half of the nodes were. A period
+    in which the server also lacked a meta leader affects the whole server, and not only some streams.
     """
     if history.lane.covered is None:
-        return
+        return  # the node has no log with times
     log_begin, log_end = history.lane.covered
+    # the sorted times that no period reaches across: the node logged a leader, went down, or returned
     boundaries = _stall_boundaries(history, log_begin, down)
     server_ends = sorted(absence.at for absence in down)
     meta_complaints = history.of(EntryKind.NO_META_LEADER)
     for complaint in history.of(EntryKind.STALLED):
+        # the period begins at the last contact with the peers, or when a server ended at about that time
         previous_boundary = boundaries[max(0, bisect_right(boundaries, complaint.at) - 1)]
-        begin = max(_last_contact(history.name, complaint.at, too_few, peer_logs), previous_boundary)
-        begin = _moved_to_logged_end(begin, complaint.at, server_ends)
-        until, is_open = _end_of_stall(complaint, boundaries, log_end)
+        estimated_begin = max(_last_contact(history.name, complaint.at, too_few, peer_logs), previous_boundary)
+        begin = _moved_to_logged_end(estimated_begin, complaint.at, server_ends)
+        until, is_open = _end_of_stall(complaint, boundaries, log_end)  # `is_open`: no end is known
         lacks_meta_leader = any(meta.at < until - _SAME_MOMENT and meta.until > begin for meta in meta_complaints)
         if not lacks_meta_leader and (elections := peer_logs.elections_in(complaint.until, until)):
-            # a server that still has its meta leader does not log that it follows a new leader of a stream
+            # A server that still has its meta leader does not log that it follows a new leader of a stream. So the
+            # period ends earlier, at the first election that a peer has logged.
             until = elections[0].at
             is_open = False
         cause = Event(begin, EventKind.NO_QUORUM, history.name, is_estimated=True)

@@ -172,7 +172,11 @@ class LogDigest:
     def __init__(
         self, path: str, mask: Callable[[str], str], *, mixed: bool = True, only_history: bool = False
     ) -> None:
-        """Start an empty digest. Then call ``begin`` for each file, ``feed`` for its bytes, and at last ``result``."""
+        """Start an empty digest. Then call ``begin`` for each file, ``feed`` for its bytes, and at last ``result``.
+
+        ``mask`` removes the secrets from a text. ``mixed`` means that the log can have lines of several services.
+        With ``only_history``, only a longer timeline is collected, and no warnings or errors, which is much faster.
+        """
         self._only_history = only_history
         self._path = path
         self._mask = mask
@@ -181,17 +185,17 @@ class LogDigest:
         self._services: dict[str, _ServiceState] = {}
         self._first_at: float | None = None
         self._last_at: float | None = None
-        self._statement_number = 0
-        self._time_searches = 0
+        self._statement_number = 0  # counts the recognised lines, to give them an order
+        self._time_searches = 0  # how often the time of a line without one was searched for, which is limited
         # the position in the current file
         self._file = ""
         self._clock = Clock()
         self._line_number = 0
         self._offset = 0
         self._partial_line = b""
-        self._is_skipping_line = False
+        self._is_skipping_line = False  # within a line that is too long, or whose beginning was not read
         self._knows_line_numbers = True
-        self._reversed_lines = 0
+        self._reversed_lines = 0  # the number of lines of a file whose order was reversed, or 0
 
     def begin(self, file: str, offset: int, clock: Clock, *, reversed_lines: int = 0) -> None:
         """Start the next file at ``offset``, and skip a partial first line.
@@ -261,6 +265,7 @@ class LogDigest:
         """Add the lines that matter for the timeline to the histories of their services."""
         for line_start, raw, fragment in history_lines(data):
             line = read_line(raw, self._clock)
+            # a full digest reads the lines that identify the server elsewhere, but a mere history needs them too
             if self._only_history and fragment in _IDENTIFYING_FRAGMENTS:
                 self._read_matching_line(data, line_start, raw, self._file)
             # a panic has no time of its own, and that of the line before it can be hours old
@@ -277,10 +282,11 @@ class LogDigest:
         return last_time(data[max(0, offset - _MAX_SEARCHED_BYTES) : offset], self._clock)
 
     def _read_state(self, data: bytes) -> None:
-        """Update the services from the lines that have a known fragment, a warning or an error.
+        """Update the services from the lines that have a known text, a warning or an error.
 
-        Lines on routes and on the loading of streams can flood a log, so faster searches find them. All lines are
-        applied in the order of the file.
+        Lines on routes and on the loading of streams can flood a log, so separate, faster searches find these
+        frequent statements. The loop merges both kinds of lines by their offsets, so that all are applied in the
+        order of the file.
         """
         frequent_statements = merge(route_marks(data), loading_statements(data, mixed=self._mixed), key=itemgetter(0))
         no_more_statements = len(data), None
@@ -290,13 +296,16 @@ class LogDigest:
                 self._track_route_or_loading(data, offset, statement)
                 offset, statement = next(frequent_statements, no_more_statements)
             self._read_matching_line(data, line_start, raw, where)
-        while statement is not None:
+        while statement is not None:  # the frequent statements after the last other line
             self._track_route_or_loading(data, offset, statement)
             offset, statement = next(frequent_statements, no_more_statements)
 
     def _matching_lines(self, data: bytes) -> Iterator[tuple[int, int, bytes, str]]:
-        """Yield each line with a known fragment: the offsets of fragment and line, the line, and its place."""
-        fragments = finder(data)
+        """Yield each line that contains a fragment: a piece of text by which an interesting line is recognised.
+
+        Each item has the offset of the fragment, the offset of the line, the line, and its location for the report.
+        """
+        fragments = finder(data)  # a regular expression for the fragments; None if the data has none
         if fragments is None:
             return
         line_number = self._line_number
@@ -326,13 +335,14 @@ class LogDigest:
         first_lines, _, _ = data[:_MAX_SEARCHED_BYTES].rpartition(b"\n")
         if not first_lines:
             first_lines, _, _ = data[:MAX_LINE].partition(b"\n")
+        # data without any line still registers a service, through one empty line
         for raw in first_lines.splitlines()[:_MAX_SEARCHED_LINES] or [b""]:
             line = read_line(raw, self._clock)
             if self._first_at is None:
                 self._first_at = line.at
             self._service(line)  # this registers a new service
             if line.at is not None and not self._mixed:
-                return
+                return  # this log has only one service, and its first time is known
 
     def _service(self, line: LogLine) -> _ServiceState:
         """Return the state of a line's service, and register a new one. Beyond the limit, it is a throwaway."""
@@ -347,7 +357,11 @@ class LogDigest:
         return service
 
     def _read_matching_line(self, data: bytes, line_start: int, raw: bytes, where: str) -> None:
-        """Apply one line of ``data`` to its service: as a fatal error, a change of state, or a complaint."""
+        """Apply the line ``raw``, which begins at ``line_start`` in ``data``, to the state of its service.
+
+        A known line is either a change of the server's state (``LineKind``), such as a start or a fatal error, or a
+        complaint (``LogKind``), which is counted. ``where`` is its location for the report.
+        """
         line = read_line(raw, self._clock)
         statement = read_message(line.message)
         if statement is None:
@@ -360,12 +374,13 @@ class LogDigest:
         self._statement_number += 1
         logged_at = self._update_time(line, data, line_start)
         if kind is LineKind.FATAL:
-            service.fatal = FatalLine(FatalReason(statement.peer), self._shown_text(statement.about), where, logged_at)
+            reason = FatalReason(statement.peer)  # a fatal line has its reason in the field of the peer
+            service.fatal = FatalLine(reason, self._shown_text(statement.about), where, logged_at)
         elif isinstance(kind, LineKind):
             _apply_state_change(service, statement, logged_at)
             if kind is LineKind.READY:
                 self._track_streams_made_alone(service, data, line_start, logged_at, where)
-            if kind is LineKind.META_LEADER:
+            if kind is LineKind.META_LEADER:  # also counted, because frequent elections are a fault
                 self._count_event(service, _EventKey(LogKind.META_LEADER), logged_at, line.message, where)
         else:
             key = _EventKey(kind, statement.about, statement.peer)
@@ -410,19 +425,22 @@ class LogDigest:
     ) -> None:
         """Record the streams that were created while a server ran without its cluster. Call this when it is ready.
 
-        Each start logs the streams that it loads. So the first start without the cluster is remembered, and compared
-        with the next start in the cluster. The server deletes the additional streams, sometimes without a log line.
+        Back in the cluster, the server deletes these streams, sometimes without a log line. But each start logs the
+        streams that it loads. So the lines of the first start without the cluster are remembered, and compared with
+        those of the next start in the cluster. ``ready_offset`` is that of the line "Server is ready" in ``data``.
         """
+        # None while the server has not left its cluster; empty if it has, but the lines of that start are unknown
         first_start_alone = service.first_alone
         if not service.runs_alone and first_start_alone is None:
-            return  # the server has not left its cluster
+            return
         # among the lines of several servers, those of one start cannot be identified
         this_start = last_start(data, ready_offset) if len(self._services) == 1 else None
         if service.runs_alone:
             if first_start_alone is None:
                 service.first_alone = this_start or b""
             return
-        service.first_alone = None
+
+        service.first_alone = None  # the server is back in its cluster
         # a new meta group knows none of the streams, whenever they were created
         if not first_start_alone or this_start is None or service.new_meta_group:
             return
@@ -433,7 +451,7 @@ class LogDigest:
             service.made_alone[name] = LogEvent(
                 LogKind.STREAM_DELETED,
                 about=name,
-                peer=NEW_META_GROUP,
+                peer=NEW_META_GROUP,  # for a deletion, this field has the cause: a meta group that lacks the stream
                 count=1,
                 total=1,
                 first_at=logged_at,
@@ -473,13 +491,15 @@ class LogDigest:
     def _count_event(
         self, service: _ServiceState, key: _EventKey, logged_at: float | None, text: str, where: str
     ) -> None:
-        """Count a line for its event, and remember it as the event's last line.
+        """Count a line for its event, and remember it as the event's last line. An event sums up equal lines.
 
-        The count restarts after a long pause, and for a route error also when the routes have reconnected since.
+        ``total`` counts all its lines, and ``count`` those of the present episode. A new episode begins after a long
+        pause, and for a route error also when the routes have reconnected since.
         """
         event = _counter_for(service, key)
         pause = logged_at - event.last_at if logged_at is not None and event.last_at is not None else 0.0
-        is_long_pause = pause > _SILENCES.get(key.kind, SILENCE)
+        max_pause = _SILENCES.get(key.kind, SILENCE)
+        is_long_pause = pause > max_pause
         if is_long_pause or (key.kind is LogKind.ROUTE and self._have_routes_recovered(service, event, logged_at)):
             event.count = 0
         _extend_episode(event, logged_at)
@@ -557,6 +577,7 @@ class LogDigest:
                 last_at=event.last_at,
                 text=self._shown_text(event.text),
                 where=event.where,
+                # the open routes that were opened after the event's last line
                 routes_since=sum(route.order > event.order for route in service.routes.values()),
                 times=event.times,
             )
@@ -567,10 +588,14 @@ class LogDigest:
         return tuple(self._repeated_line(concern, tallies.by_concern[concern]) for concern in latest)
 
     def _repeated_line(self, concern: Concern, tally: Tally) -> RepeatedLine:
-        """Return the count of an unknown warning or error as a ``RepeatedLine``, with its texts masked."""
+        """Return the count of an unknown warning or error as a ``RepeatedLine``, with its texts masked and truncated.
+
+        ``concern`` has what the lines have in common: their words without names and numbers, and the objects that
+        they name. ``tally`` has their count, their times and an example.
+        """
         message = self._shown_text(tally.message)
         return RepeatedLine(
-            # mask first: without the rest of the line, a secret would not be recognised
+            # made again from the masked message: in `concern.pattern`, a secret lacks the context that reveals it
             pattern=concern_of(self._masked_text(tally.message)).pattern,
             account=self._shown_text(concern.account),
             stream=self._shown_text(concern.stream),
@@ -679,7 +704,8 @@ def _begin_run(service: _ServiceState, started_at: float | None) -> None:
     """Record a start of the server, and forget the state of its previous run."""
     if started_at is not None:
         _note_start_time(service, started_at)
-    # streams from a run without the cluster remain until an orphan cleanup has deleted them
+    # `runs_alone`: the present run has no cluster. `ran_alone`: an earlier run had none, and the streams that it
+    # created still exist. They remain until the server's orphan cleanup has deleted them.
     service.ran_alone = service.runs_alone or (service.ran_alone and not _has_cleaned_up(service))
     service.runs_alone = False
     # a restart resets the complaints, but does not undo the deletion of a stream
@@ -688,6 +714,7 @@ def _begin_run(service: _ServiceState, started_at: float | None) -> None:
         for key, event in service.events.items()
     }
     earlier_settings = service.started_with or StartSettings()
+    # forget the three listeners, which the new run logs again
     service.started_with = replace(earlier_settings, client=None, websocket=None, route=None)
     service.routes.clear()
     service.tallies.by_concern.clear()

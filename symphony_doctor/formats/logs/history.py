@@ -57,7 +57,11 @@ FRAGMENTS: Final = fewest_fragments(
 
 
 def history_lines(data: bytes) -> Iterator[tuple[int, bytes, bytes]]:
-    """Yield each line with one of the ``FRAGMENTS``, in order: its offset, its bytes and the fragment."""
+    """Yield each line that matters for the timeline, in order: its offset, its bytes and the fragment that it has.
+
+    ``FRAGMENTS`` are the pieces of text by which such lines are recognised. A line with several of them is yielded
+    once.
+    """
     lines_by_start: dict[int, tuple[int, bytes]] = {}
     # a plain search for each fragment is far faster than one for all of them
     for fragment in FRAGMENTS:
@@ -95,16 +99,19 @@ class HistoryBuilder:
         self._complete_since: float | None = None
 
     def add(self, fact: Fact, logged_at: float, since: float | None = None) -> None:
-        """Add the fact of the next line. If an equal line came shortly before, extend its entry instead.
+        """Add the fact that the next line states. If an equal line came shortly before, extend its run instead.
 
-        With ``since``, a new entry starts then instead of at ``logged_at``.
+        A run is one entry of the history, for equal lines in close succession; only some kinds form longer runs.
+        With ``since``, a new run starts then instead of at ``logged_at``. The number of runs of each kind is
+        bounded.
         """
         kind = fact.kind
         runs = self._runs_by_kind.setdefault(kind, deque())
         if kind in _RECOVERED:
+            # after a start or an election, a further complaint about a missing leader must begin a new run
             self._end_outages(kind)
         if kind is EntryKind.STREAM_LEADER and _is_election_flood(runs, logged_at):
-            return
+            return  # enough elections of this second are recorded
         open_run = self._open_runs.get(fact)
         if open_run is not None and 0 <= logged_at - open_run.until <= _SAME_RUN_SECONDS[kind]:
             open_run.until = logged_at

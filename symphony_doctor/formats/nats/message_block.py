@@ -74,7 +74,10 @@ class MessageBlock:
     ) -> None:
         """Decompress the content of a block if necessary, and sort its records into intact and damaged ones.
 
-        ``scan`` verifies a whole block at once. Without it, or if it finds a flaw, the records are read one by one.
+        ``sequences`` and ``offsets`` then describe the intact messages, and ``deleted`` has the sequences of
+        tombstones and erased messages. ``checksums`` computes the checksums of records; without it, only their
+        structure is checked. ``scan`` is a fast path that verifies a whole block at once. Without it, or if it finds
+        a flaw, the records are read one by one.
         """
         self.number = number
         self.sequences = array("Q")
@@ -144,8 +147,10 @@ class MessageBlock:
         """Read the block in batches of records. Add the intact ones to the arrays, and the others to ``damage``."""
         offset = 0
         while offset < len(self.data):
+            # find the records by their lengths, then verify them; `end` is the offset after the last one
             offsets, sequences, end = self._follow_lengths(offset, _MAX_BATCH_RECORDS)
             damaged_offsets = self._damaged_offsets(offsets, end)
+            # only an impossible length ends a batch early
             has_invalid_length = end < len(self.data) and len(offsets) < _MAX_BATCH_RECORDS
             if has_invalid_length:
                 # after a wrong length, anything can look like a record: go back to the end of the last intact one
@@ -154,7 +159,7 @@ class MessageBlock:
                     damaged_offsets.remove(end)
             for damaged_offset in sorted(damaged_offsets)[:_MAX_DAMAGED_RECORDS]:
                 self.damage.append(BlockDamage(self.number, damaged_offset, DamageKind.RECORD))
-            records = zip(offsets, sequences, strict=False)
+            records = zip(offsets, sequences, strict=False)  # `offsets` may have been shortened above
             self._add_records((start, sequence) for start, sequence in records if start not in damaged_offsets)
             offset = self._skip_damage(end) if has_invalid_length else end
 
@@ -173,10 +178,10 @@ class MessageBlock:
             if offset + EMPTY > block_size:
                 break
             length, sequence, _time, subject_size = unpack_head(data, offset)
-            min_length = EMPTY + subject_size
+            min_length = EMPTY + subject_size  # EMPTY is the size of a record with only its head and checksum
             if length >= HAS_HEADERS:  # the highest bit of the length is a flag
                 length -= HAS_HEADERS
-                min_length += _LENGTH.size
+                min_length += _LENGTH.size  # such a record also stores the length of its headers
             if length < min_length or offset + length > block_size:
                 break
             offsets.append(offset)
@@ -202,11 +207,13 @@ class MessageBlock:
             stored_checksums.append(data[checksum_start:next_start])
             # the head of a record is: length (4), sequence (8), time (8), subject size (2)
             sequence_and_time = data[start + 4 : start + 20]
-            has_headers = data[start + 3] >= HAS_HEADERS >> 24
+            has_headers = data[start + 3] >= HAS_HEADERS >> 24  # a flag in the highest bit of the little-endian length
             if not has_headers:
                 checksum_inputs.append(sequence_and_time + data[subject_start:checksum_start])
                 continue
-            subject_end = subject_start + data[start + 20] + (data[start + 21] << 8)
+            # the subject is followed by the length of the headers, and then by the body: headers and payload
+            subject_size = data[start + 20] + (data[start + 21] << 8)
+            subject_end = subject_start + subject_size
             (header_length,) = _LENGTH.unpack_from(data, subject_end)
             body = data[subject_end + _LENGTH.size : checksum_start]
             checksum_inputs.append(sequence_and_time + data[subject_start:subject_end] + body)
@@ -268,14 +275,15 @@ def _decompress(content: bytes) -> bytes:
 
     The checksum of the last record follows the chunks without compression.
     """
-    # the original size comes first; some versions write a wrong one, and none reads it
+    # The original size comes first; some versions write a wrong one, and none reads it. So skip it, by searching the
+    # first bytes for the identifier that begins an S2 stream.
     stream_start = content.find(_S2_STREAM, len(COMPRESSED), 32)
     if stream_start < 0:
         raise s2.S2Error("the stream identifier is missing")
     offset = stream_start + len(_S2_STREAM)
     stream_end = len(content) - CHECKSUM
     parts = []
-    remaining_bytes = LARGEST_BLOCK
+    remaining_bytes = LARGEST_BLOCK  # bounds what damaged data can expand to
     while offset < stream_end:
         # a chunk is: type (1 byte), size of the rest (3), checksum (4), body
         chunk_type = content[offset]

@@ -38,10 +38,13 @@ def is_parsable(text: str) -> bool:
 
 
 def readable_part(text: str) -> str:
-    """Return a text with valid syntax that keeps as many entries and comments as possible.
+    """Return a damaged nats.config with valid syntax, keeping as many of its entries and comments as possible.
 
-    Each entry that begins in the first column is mended alone, so one missing bracket does not cost the rest.
+    Each entry that begins in the first column is mended alone, so one missing bracket does not cost the rest. The
+    first valid one of these versions is kept: the entry as it is, with its brackets closed, without one line, only
+    its comments.
     """
+    # the server's parser can accept a block that is never closed, which then swallows the entries after it
     if is_parsable(text) and not _swallows_entries(text):
         return text
     readable_text = ""

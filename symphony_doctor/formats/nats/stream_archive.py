@@ -168,10 +168,11 @@ def tail_of(file: BinaryIO, least: int) -> tuple[int, bytes]:
 
 
 def flaw_of(file: BinaryIO, name: str) -> str:
-    """Return why a received archive is not complete; empty if it is. ``name`` is ``TAR`` or ``ENTRIES``.
+    """Return why a received snapshot of a stream is not complete; empty if it is.
 
-    NATS 2.10 reports a failed snapshot only in a last file of the tar, errors.txt. Since 2.15 the server always
-    reports it, so an archive of entries only needs whole chunks.
+    ``name`` is the archive's file name, which tells its format: ``TAR``, or ``ENTRIES`` since NATS 2.15. Both are
+    compressed in S2 chunks. NATS 2.10 reports a failed snapshot only in a last file of the tar, errors.txt, whose
+    text is then returned. Since 2.15 the server always reports a failure, so it is enough that no chunk is cut off.
     """
     # the header and the content of errors.txt have one record each, and zeros end a tar file
     tail_size = 2 * _TAR_RECORD_BYTES + _TAR_END_BYTES
@@ -184,7 +185,8 @@ def flaw_of(file: BinaryIO, name: str) -> str:
         return str(error)
     if not tail.endswith(bytes(_TAR_END_BYTES)):
         return "the data is cut off"
-    if tail[-tail_size:].startswith(_TAR_ERROR):
+    ends_with_errors_file = tail[-tail_size:].startswith(_TAR_ERROR)
+    if ends_with_errors_file:
         error_text = tail[-_TAR_END_BYTES - _TAR_RECORD_BYTES :]
         return error_text.rstrip(b"\0").decode("utf-8", "replace")
     return ""
@@ -216,7 +218,11 @@ class Archive:
     """
 
     def __init__(self, file: BinaryIO, first: int = 0) -> None:
-        """Index the S2 chunks of a file, so that any part of the content can be read without those before it."""
+        """Index the S2 chunks of a file, so that any part of the content can be read without those before it.
+
+        A chunk is a separately compressed piece of the file. ``first`` is the sequence of the stream's first
+        message.
+        """
         self.file = file
         self._first_sequence = first
         places = list(_chunk_places(file))
@@ -229,11 +235,11 @@ class Archive:
         # consecutive reads mostly need the same one or two chunks
         self._chunk = lru_cache(2)(lambda number: _decode_chunk(self.file, *places[number]))
         self.size = self._chunk_starts[-1]
-        self.is_tar = self._read(0, len(MAGIC)) != MAGIC
+        self.is_tar = self._read(0, len(MAGIC)) != MAGIC  # only the format of NATS 2.15 begins with this signature
         self._seek_points = [(0, 0)]
         """sequences and their offsets, from which a search can start"""
         self._cursor: tuple[int, Iterator[ArchiveEntry]] = -1, iter(())
-        """the sequence that was last searched for, and the messages after it"""
+        """the sequence that was last searched for (-1 before the first search), and the messages after it"""
 
     def messages(self, wanted: Wanted = bool, offset: int = 0) -> Iterator[ArchiveEntry]:
         """Yield the messages that are not deleted, by rising sequence, from an offset in the content on."""
@@ -256,14 +262,15 @@ class Archive:
         raise S2Error(f"message {sequence} is missing")
 
     def entries(self, wanted: Wanted = bool, offset: int = 0) -> Iterator[ArchiveEntry]:
-        """Yield the entries of a stream.arc.s2 whose name is ``wanted``, from an offset in the content on.
+        """Yield the entries of a stream.arc.s2 whose name is ``wanted``: by default, each that has a name.
 
-        An entry is a head of five variable-length numbers, then its name, its headers and its payload. The content is
-        read in windows of many entries, and the start of each window is remembered for later searches.
+        ``offset`` is the position of an entry in the decompressed content; 0 means the first entry. An entry is a
+        head of five variable-length numbers, then its name, its headers and its payload. The content is read in
+        windows of many entries, and the start of each window is remembered for later searches.
         """
         if self.is_tar:
             raise S2Error("not an archive of NATS 2.15")
-        offset = offset or len(MAGIC)
+        offset = offset or len(MAGIC)  # the first entry follows the signature of the file
         min_window_size = 0
         decode_size = lru_cache(4096)(_decode_number)  # the same few sizes recur
         while True:
@@ -279,7 +286,7 @@ class Archive:
                 name_end = head.end() + decode_size(name_size)
                 headers_end = name_end + decode_size(headers_size)
                 entry_end = headers_end + decode_size(payload_size)
-                if head[0] == END:
+                if head[0] == END:  # a head of five zeros ends the archive
                     return
                 if entry_end > len(window):
                     # the next window begins with this entry, and must hold all of it
@@ -395,7 +402,8 @@ class Archive:
             offset = content.end + padding
             # an extended header counts as a part of the file after it
             if record[_TAR_TYPE] != _TAR_EXTENSION:
-                members.append(Member(name or b"", content, Span(member_start, offset)))
+                with_headers_and_padding = Span(member_start, offset)
+                members.append(Member(name or b"", content, with_headers_and_padding))
                 member_start = offset
         return members
 
@@ -448,14 +456,20 @@ class Archive:
         return self._deletion_test_from_blocks(index)
 
     def _deletion_test_from_blocks(self, index: block_index.BlockIndex | None) -> Callable[[int], bool]:
-        """Return the test for deleted records in a tar file whose index is missing, or newer than its blocks.
+        """Return a function that tells whether a sequence is deleted, for a tar file without a reliable index.
 
-        A record is deleted if it has a tombstone, or if the index says so. Without an index, the test misses the
-        records that a limit has removed. The index is saved last, so a key that was overwritten meanwhile is deleted
-        there, although its new value is not in the blocks. So the index never deletes the last record of a subject.
+        That is a file whose index is missing, or newer than its blocks. A record is deleted if a block has a
+        tombstone (a deletion record) for it, or if the index says so. Without an index, the test misses the records
+        that a limit has removed.
+
+        The last record of a subject is spared even if the index has deleted it. The index is saved after the blocks,
+        so a key that was overwritten in between has its old value deleted there, while its new value is not in the
+        blocks.
         """
-        last_of_subject: dict[bytes, int] = {}  # only those that the index has deleted
-        tombstone_bitmaps: dict[int, int] = {}  # one number for each page of sequences saves memory
+        # the sequence of each subject's last record so far, but only if the index has deleted that record
+        last_of_subject: dict[bytes, int] = {}
+        # the set of sequences with a tombstone; one bitmap for each page of sequences saves memory
+        tombstone_bitmaps: dict[int, int] = {}
         for block in self._read_blocks():
             for sequence in block.deleted:
                 page, bit = divmod(sequence, _PAGE_SEQUENCES)

@@ -10,9 +10,10 @@ from symphony_doctor.model.load_balancer import ProxyListener
 
 
 def of_site(site: Line, options: Line, file: str, redact: Callable[[str], str]) -> Iterator[ProxyListener]:
-    """Yield a listener for each address of a site, on each host that it binds.
+    """Yield a listener for each address of a site block in a Caddyfile, on each host that it binds.
 
-    ``options`` is the block of global options, which can change the default ports and the bound hosts.
+    An address is such as ``example.com``, ``:8080`` or ``https://example.com:8443/path``. ``options`` is the block
+    of global options, which can change the default ports and the bound hosts.
     """
     http_port = _port(options, "http_port", 80)
     https_port = _port(options, "https_port", 443)
@@ -35,7 +36,7 @@ def of_site(site: Line, options: Line, file: str, redact: Callable[[str], str]) 
         elif scheme or has_tls_directive:
             tls = True
         elif name or port == https_port:
-            # such an address gets TLS from automatic HTTPS; without that, the file does not decide it
+            # Caddy's automatic HTTPS gives such an address TLS; if that is off, it is unknown (None)
             tls = None if is_auto_https_off else True
         else:
             tls = False
@@ -101,9 +102,10 @@ def path_within(line: Line, site: Line, outer: str | None, redact: Callable[[str
 
 
 def _path_of_named_matcher(matcher: str, site: Line, outer: str, redact: Callable[[str], str]) -> str | None:
-    """Return a URL path with which a WebSocket handshake passes all tests of a matcher such as ``@ws``.
+    """Return a URL path with which a WebSocket handshake passes all tests of a Caddy matcher such as ``@ws``.
 
-    Return ``None`` if the site does not define the matcher, or if it tests anything but the path and the handshake.
+    That is the path that the matcher tests, or else ``outer``, the path of the enclosing block. Return ``None`` if
+    the site does not define the matcher, or if it tests anything but the path and the headers of the handshake.
     """
     tests: list[Line] = []
     for definition in site.named(matcher):

@@ -98,8 +98,9 @@ class _Reader:
     def __init__(self, tree: tuple[Directive, ...], redact: Redact) -> None:
         """Sort the top-level directives into those of HTTP and those of the stream module.
 
-        A fragment has directives outside both blocks. They count as HTTP, except a ``server`` with a direct
-        ``proxy_pass``, which only ``stream`` allows. An ``upstream`` of a fragment can belong to either.
+        A fragment (a file that is meant to be included in another) has directives outside both blocks. They count as
+        HTTP, except a ``server`` with a direct ``proxy_pass``, which only ``stream`` allows. An ``upstream`` of a
+        fragment can belong to either, so it is in both lists.
         """
         self.redact = redact
         outside = [directive for directive in tree if directive.name not in {"http", "stream"}]
@@ -118,14 +119,16 @@ class _Reader:
         self.undecided: list[Missing] = []
 
     def read(self) -> Balancing:
-        """Return all pools, each with the places that forward to it."""
+        """Return all pools (groups of servers that nginx balances between), each with the places that forward to it."""
         # an upstream can be defined after its use, so read all upstreams first
         for layer, block in ((Layer.HTTP, self.http), (Layer.TCP, self.stream)):
             for directive in block:
                 if directive.name == "upstream":
                     self._read_upstream(directive, layer)
-        self._read_http(self.http, _Scope(Level(), {}))
+        # these two record the forwardings, and add a pool for each target that is a plain address
+        self._read_http(self.http, _Scope(level=Level(), values={}))
         self._read_stream_servers()
+        # an upstream outside the http and stream blocks is registered for both layers, but is one pool
         distinct_pools = {id(pool): pool for pool in self.pools.values()}
         complete_pools = []
         for pool_id, pool in distinct_pools.items():
@@ -134,20 +137,23 @@ class _Reader:
         return Balancing("nginx", tuple(complete_pools), tuple(self.undecided))
 
     def _read_stream_servers(self) -> None:
-        """Record the ``proxy_pass`` of each server of the stream module, which forwards TCP."""
+        """Record the ``proxy_pass`` of each server of the stream module, which forwards TCP.
+
+        Each is recorded with the settings in effect in its server: the server's own, or those of the stream block.
+        """
         servers = Servers(self.stream, self.redact)
-        setting = _IDLE_TIMEOUTS[Layer.TCP]
-        outer_timeouts = nginx_inherited.timeouts_within(self.stream, setting, None)
+        timeout_directive = _IDLE_TIMEOUTS[Layer.TCP]
+        outer_timeouts = nginx_inherited.timeouts_within(self.stream, timeout_directive, None)
         for server in self.stream:
             if server.name != "server":
                 continue
             block = server.block or ()
             scope = _Scope(
-                level=None,
+                level=None,  # TCP has no HTTP settings
                 values=self._variables_within({}, block),
                 listeners=servers.listeners(server),
                 wrappers=_wrappers((*self.stream, *block)),
-                timeouts=nginx_inherited.timeouts_within(block, setting, outer_timeouts),
+                timeouts=nginx_inherited.timeouts_within(block, timeout_directive, outer_timeouts),
             )
             for directive in block:
                 if directive.name == "proxy_pass":
@@ -158,7 +164,7 @@ class _Reader:
         if len(upstream.arguments) != 1 or upstream.block is None:
             raise FormatError(place_of(upstream), "upstream NAME { ... }", f"{len(upstream.arguments)} names")
         (name,) = upstream.arguments
-        # the upstream of a fragment is read for both layers, and must stay one pool
+        # an upstream outside the http and stream blocks is read for both layers, and must stay one pool
         if id(upstream) not in self.pool_by_directive_id:
             servers, open_ended = self._upstream_servers(upstream.block, layer)
             self.pool_by_directive_id[id(upstream)] = Pool(
@@ -219,9 +225,9 @@ class _Reader:
                 return Seen(self.redact(" ".join((directive.name, *method))), where)
             if directive.name == "hash" and directive.arguments:
                 key = directive.arguments[0]
-                # a constant in the key may be a secret
+                # a key that is not made only of variables has a constant, which may be a secret, so it is masked
                 shown_key = self.redact(key if _KEY_OF_VARIABLES.fullmatch(key) else Unlisted(key))
-                is_same_for_client = is_of_the_client(key)
+                is_same_for_client = is_of_the_client(key)  # None if that is unknown
                 if is_same_for_client is None:
                     undecided = _unknown(where, f"hash {shown_key}: whether the key stays the same for a client")
                 elif is_same_for_client:
@@ -257,6 +263,8 @@ class _Reader:
     def _read_http(self, block: Iterable[Directive], outer: _Scope) -> None:
         """Record each ``proxy_pass`` of an HTTP block and of its nested blocks, with the settings in effect there."""
         directives = tuple(block)
+        # The block inherits from `outer` what it does not set itself. `level` has the settings for a WebSocket
+        # handshake, and `values` the possible values of the variables.
         scope = replace(
             outer,
             level=(outer.level or Level()).within(directives),
@@ -302,7 +310,8 @@ class _Reader:
 
         A target that still has a variable is recorded as undecided instead.
         """
-        if scope.level is None:  # only HTTP blocks have the settings of a handshake
+        # `wrappers` are the protocols, such as TLS, that nginx puts around the connection to the node
+        if scope.level is None:  # only HTTP blocks have a `level`: the settings that a WebSocket handshake needs
             layer = Layer.TCP
             scheme = ""
             wrappers = scope.wrappers
@@ -313,6 +322,7 @@ class _Reader:
         if "$" in target:
             self.undecided.append(_unknown(where, f"proxy_pass to {self.redact(target)}: its destination"))
             return
+        # the directives that keep a WebSocket handshake from reaching the node
         blockers = _NO_HANDSHAKE if scope.level is None else obstacles(scope.level, where, self.maps, self.redact)
         expand_variables = partial(self._expand, scope)
         forwarding = Forwarding(

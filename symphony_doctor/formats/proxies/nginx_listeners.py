@@ -41,7 +41,7 @@ class Servers:
         files = self._certificate_files(block)
         listeners = []
         for address, _, where in _listens(server):
-            options = self.options.get(address, set())
+            options = self.options.get(address, set())  # all servers on one address share its `listen` options
             tls = "ssl" in options or has_ssl_directive
             is_default_server = self.default.get(address, server) is server
             listener = ProxyListener(

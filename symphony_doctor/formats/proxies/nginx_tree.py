@@ -108,12 +108,13 @@ class _Reader:
         except OSError as error:
             raise FormatError(place, "a readable include", f"the error {error}") from None
         for path, data in files:
-            if path in self.open:
+            if path in self.open:  # the files that are being read, which have led to this include
                 raise FormatError(place, "includes without a loop", f"{path}, which includes itself")
             directives = self.read(data, path, depth + 1)
             is_standard_content = path.startswith(KNOWN)
             if is_standard_content:
-                # it stands in for a missing file, so the line to change is that of the include
+                # The doctor has substituted the usual content of a well-known file that is missing. The user cannot
+                # edit that, so the line to change is that of the include.
                 yield from (replace(directive, where=where) for directive in directives)
             else:
                 yield from directives

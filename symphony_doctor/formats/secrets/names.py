@@ -100,15 +100,17 @@ def name_kind(name: str) -> NameKind:
 
 @lru_cache(maxsize=16384)
 def _classify(name: str) -> NameKind:
-    """Split a name into words, and return the strongest hint at a secret among them.
+    """Return how strongly the name of a setting or a header suggests that its value is a secret.
 
-    A name that only describes a secret is harmless, such as `password_file`, `max_tokens` or `token_id`.
+    A name that only describes a secret is harmless: by its last word (`password_file`), by its first (`max_tokens`),
+    or as an id (`token_id`). Otherwise the stronger hint counts, from its whole words or from stems within the
+    joined name.
     """
     words = [word.lower() for word in _PARTS.findall(name)]
     if not words:
         return NameKind.HARMLESS
     joined = "".join(words)
-    if joined in _HEADERS:
+    if joined in _HEADERS:  # HTTP headers with credentials, such as Authorization
         return NameKind.HEADER
     if joined in _COOKIES:
         return NameKind.COOKIE

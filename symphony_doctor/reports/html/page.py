@@ -33,7 +33,7 @@ MARKS: Final = {
     Severity.INFO: "•",
 }
 
-_FOLDED: Final = frozenset({"Skipped", "Incomplete", "Unavailable"})
+_LABELS_OF_SKIPPED_SECTION: Final = frozenset({"Skipped", "Incomplete", "Unavailable"})
 
 
 class Headline(Struct, frozen=True):
@@ -66,8 +66,8 @@ def to_html(report: Report) -> str:
         verdict=conclusion,
         headline=_headline(conclusion, causes),
         causes=causes,
-        doubts=[notice for notice in loud_notices if notice.label not in _FOLDED],
-        skipped=[notice for notice in loud_notices if notice.label in _FOLDED],
+        doubts=[notice for notice in loud_notices if notice.label not in _LABELS_OF_SKIPPED_SECTION],
+        skipped=[notice for notice in loud_notices if notice.label in _LABELS_OF_SKIPPED_SECTION],
         skipped_words=skipped_words(report),
         earlier=earlier_words(report),
         chart=chart_of(overview.timeline) if overview.timeline is not None else None,
@@ -104,6 +104,7 @@ def _environment() -> Environment:
         lstrip_blocks=True,
         keep_trailing_newline=True,
     )
+    # for all templates: the symbol of each severity, and `cache`, which renders a macro once for equal arguments
     environment.globals.update(marks=MARKS, cache=lambda macro: cache(macro.__call__))
     return environment
 

@@ -75,7 +75,11 @@ def timeline_of(report: Report) -> Timeline:
 
 
 def _event(moment: Moment, lane: int, now: float) -> Event:
-    """Return a moment from a log as a row of the table, with its age at ``now`` and how often it was repeated."""
+    """Return an event from a log as a row of the timeline's table, with its age at ``now``.
+
+    ``lane`` is the index of its node. ``extent`` reads like ``12 lines until TIME, resolved``. A calm row
+    shows a harmless or resolved event.
+    """
     extent = plural(moment.count, "line") if moment.count else ""
     age = ""
     if moment.at is not None:

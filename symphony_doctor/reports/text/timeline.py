@@ -143,15 +143,18 @@ def _cells(bar: Bar, width: int) -> list[tuple[str, str]]:
 def _axis(timeline: Timeline, width: int) -> str:
     """Return the line of time labels below the bars. The shorter the period is, the more precise they are."""
     seconds = timeline.until - timeline.since
+    half_hour = DAY / 48
+    # a label is a part of a time such as "2026-12-30 14:08:59"
     if seconds > 4 * DAY:
         label_part = slice(5, 10)  # month and day
-    elif seconds > DAY / 48:
+    elif seconds > half_hour:
         label_part = slice(11, 16)  # hour and minute
     else:
         label_part = slice(11, 19)  # hour, minute and second
     label_width = max(10, width // 4)
+    longest_label = len("|14:08:59")
     axis = ""
-    for column in range(0, width - 9, label_width):
+    for column in range(0, width - longest_label, label_width):
         time = clock(timeline.since + seconds * column / width)
         axis += f"|{time[label_part]}".ljust(label_width)
     return axis.rstrip()

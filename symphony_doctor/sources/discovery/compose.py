@@ -48,8 +48,9 @@ class _ProjectFiles(Struct, frozen=True):
 
 
 def find_docker(root: Path, working: Path, project: str, environment: Mapping[str, str], docker: Docker) -> Search:
-    """Find the nodes of the Compose project that contains ``working``, or whose name or path is ``project``.
+    """Find the nodes of a Compose project, and return the search with them and with the places that were tried.
 
+    ``project`` is a name or a path. If it is empty, the project is the one that contains the directory ``working``.
     Raises ``InputError`` for an invalid Compose file.
     """
     search = Search(root)
@@ -69,10 +70,11 @@ def find_docker(root: Path, working: Path, project: str, environment: Mapping[st
     nodes = _without_template_services(nodes, search)
 
     if len(nodes) == 1:
-        # a single node takes its server name, because the service has the same name on every machine.
-        # Traefik's labels cover only this machine, so those of a single node do not show that others are missing
+        # A single node probably has its peers on other machines, where the service has the same name. So it drops
+        # that name, and later takes its server name. Its Traefik labels are not read: they cover only this machine.
         nodes = [FoundNode(replace(nodes[0].node, name=None), nodes[0].why)]
     elif _has_traefik_labels(definition, nodes):
+        # the Compose file is then also the configuration of the load balancer
         nodes = [_with_labels_file(found, files.paths[0]) for found in nodes]
     search.found += nodes
     return search
@@ -134,7 +136,8 @@ def _find_project_files(
 ) -> _ProjectFiles | None:
     """Find the Compose files of a project; ``None`` without any. ``search`` records where nothing was found.
 
-    Like Compose, use COMPOSE_FILE, else the nearest files in or above ``working``. Without those, ask the daemon.
+    Like Compose, use COMPOSE_FILE from the environment or from .env, else the nearest files in or above the
+    directory ``working``. Without those, ask the Docker daemon for the files of the running ``project``.
     """
     separator = environment.get("COMPOSE_PATH_SEPARATOR") or ":"
     file_list = environment.get("COMPOSE_FILE") or _env_file_templates(working).get("COMPOSE_FILE", "")
@@ -155,10 +158,10 @@ def _files_of_running_project(search: Search, project: str, docker: Docker) -> t
     Without a name, the project is the only one that has containers, or the only one with Symphony in its name.
     """
     running = docker.compose_files(project)
-    if isinstance(running, str):
+    if isinstance(running, str):  # an error message in place of the projects
         search.note(f"running projects ({running})")
         return ()
-    search.note("running projects")
+    search.note("running projects")  # for the list of places that were searched
     files_by_project = {name: files for name, files in running if not project or name == project}
     if len(files_by_project) > 1:
         files_by_project = {name: files for name, files in files_by_project.items() if SYMPHONY.search(name)}
@@ -307,7 +310,7 @@ class _MountLocator(Struct, frozen=True):
         if isinstance(directory, Seen) or directory.reason is Reason.PERMISSION_DENIED:
             return Mounted(mount.target, default_path)
         mountpoint = self.docker.mountpoint(name)
-        if isinstance(mountpoint, str):
+        if isinstance(mountpoint, str):  # an error message in place of a path
             failure = mountpoint
         elif is_directory(self.search.at(mountpoint)):
             return Mounted(mount.target, self.search.at(mountpoint))
@@ -386,13 +389,14 @@ def _emptied_node(container: Container, peers: Iterable[FoundNode]) -> FoundNode
     It is recognized by a mount at the path where one of its ``peers`` has its configuration.
     """
     for peer in peers:
+        # translate the peer's directory to its path in the container, and that back to this container's mount
         container_path = peer.node.container.inside(peer.node.directory) if peer.node.container is not None else None
         if container_path is None:
             continue
         directory = container.outside(str(container_path), Path("/"))
         if isinstance(directory, Path) and is_directory(directory):
             node = NodeDirectory(directory, container.service, container)
-            return FoundNode(node, f"{container_path}, without nats.config,")
+            return FoundNode(node, f"{container_path}, without nats.config,")  # the caller completes this sentence
     return None
 
 
@@ -421,13 +425,14 @@ def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
         return None
     nats_config = config_mount.source
     container_directory = config_mount.target.parent
+    # the path on this machine of the symphony.config that is beside nats.config in the container
     symphony_config = container.outside(str(container_directory / "symphony.config"), Path("/"))
     directory_mounts = (mount for mount in container.mounts if mount.target == container_directory)
     mounted_directory = next((mount.source for mount in directory_mounts if mount.source), None)
 
     has_usual_layout = nats_config.name == "nats.config" and symphony_config == nats_config.parent / "symphony.config"
     if mounted_directory is None and has_usual_layout:
-        return NodeDirectory(nats_config.parent, name, container)
+        return NodeDirectory(nats_config.parent, name, container)  # the host has both files in one directory too
     return NodeDirectory(
         mounted_directory or nats_config.parent,
         name,
@@ -470,21 +475,22 @@ def _candidate_directories(
     Each comes with a short description for the user. The order is: beside a mounted configuration file, the paths in
     the service's command and variables, the mounts themselves, and their usual subdirectories.
     """
-    sources = [mount.source for mount in container.mounts if mount.source is not None]
-    yield from ((source.parent, source.name) for source in sources if source.name in FILES)
+    mounted_paths = [mount.source for mount in container.mounts if mount.source is not None]
+    yield from ((path.parent, path.name) for path in mounted_paths if path.name in FILES)
 
-    values = [*service.values, service.directory]
+    variable_values = [*service.values, service.directory]  # the working directory is a candidate too
     for file in service.env_files:
-        values += _templates(locator, file).values()
-    in_command = directories_in([*service.words], service.directory or None)
-    for container_path in (*in_command, *directories_in(values, None)):
+        variable_values += _templates(locator, file).values()
+    in_command = directories_in([*service.words], base=service.directory or None)
+    in_variables = directories_in(variable_values, base=None)
+    for container_path in (*in_command, *in_variables):
         host_path = container.outside(container_path, Path("/"))
-        if isinstance(host_path, Path):
+        if isinstance(host_path, Path):  # otherwise no readable mount contains the path
             yield host_path, container_path
 
-    yield from ((source, source.name) for source in sources)
-    for source in sources:
-        yield from ((source / name, f"{source.name}/{name}") for name in _USUAL_SUBDIRECTORIES)
+    yield from ((path, path.name) for path in mounted_paths)
+    for path in mounted_paths:
+        yield from ((path / name, f"{path.name}/{name}") for name in _USUAL_SUBDIRECTORIES)
 
 
 def _describe_ports(container: Container) -> str:

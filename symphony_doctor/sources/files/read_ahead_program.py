@@ -44,7 +44,11 @@ def accounts(store: int) -> Iterator[tuple[str, dict[str, bytes | None]]]:
 
 
 def _read_meta(folder: int, name: str) -> bytes | None:
-    """Return the meta.inf of the stream ``name``; ``None`` if it is unreadable, empty or too large."""
+    """Return the meta.inf of the stream ``name``; ``None`` if it is unreadable, empty or too large.
+
+    ``folder`` is the file descriptor of the directory that contains the stream. The flags keep a FIFO or a terminal
+    in the file's place from blocking or affecting the process.
+    """
     try:
         handle = _open(folder, name, "meta.inf", os.O_NONBLOCK | os.O_NOCTTY)
     except OSError:

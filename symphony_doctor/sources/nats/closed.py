@@ -125,13 +125,14 @@ def loads(
 ) -> tuple[ClientLoad, ...] | None:
     """Return the clients that were dropped as slow consumers, and the open ones with a backlog or many subscriptions.
 
-    ``pages`` are the responses to CONNZ by the name of their request. Return ``None`` if one of ``FIRST_REQUESTS``
-    has failed. The doctor's own connections are omitted.
+    ``pages`` are the responses to CONNZ by the name of their request. ``FIRST_REQUESTS`` ask for the latest closed
+    connections, and for the open ones with the most subscriptions and pending bytes. Return ``None`` if one of them
+    has failed. A client on several pages counts once. The doctor's own connections are omitted.
     """
     if any(isinstance(pages[name], Missing) for name in FIRST_REQUESTS):
         return None
     entries_by_id: dict[int, ConnzEntry] = {}
-    for name in ("earlier", *FIRST_REQUESTS):
+    for name in ("earlier", *FIRST_REQUESTS):  # "earlier" is the optional second page of closed connections
         page = pages.get(name)
         if isinstance(page, Seen):
             entries_by_id |= {entry.cid: entry for entry in page.value.connections or ()}

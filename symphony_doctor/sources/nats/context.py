@@ -81,10 +81,11 @@ class NatsEnvironment(Struct, frozen=True):
 def read_nats_environment(
     environment: Mapping[str, str], context: str, *, who_is_given: bool = False
 ) -> NatsEnvironment:
-    """Merge the variables over the saved ``context``, which may be empty. Raises ``InputError``.
+    """Merge the ``NATS_*`` variables over the saved ``context`` of the nats command line. Raises ``InputError``.
 
-    Credentials in variables replace those of the context as a whole, because a mix would not be valid. With
-    ``who_is_given``, the command line has credentials, and those of both sources are ignored.
+    ``context`` is a name, or empty for none. Credentials in variables replace those of the context as a whole, because
+    a mix would not be valid. With ``who_is_given``, the command line has credentials, and those of both sources are
+    ignored.
     """
     from_variables = Settings(**{field: environment.get(name, "").strip() for field, name in _VARIABLES.items()})
     from_context = _read_saved_settings(context, environment, "NATS_CONTEXT") if context else Settings()
@@ -92,16 +93,9 @@ def read_nats_environment(
     credential_field = next(
         (field for field in ("user", "creds", "nkey", "token") if getattr(from_variables, field)), ""
     )
-
-    merged = Settings(inbox_prefix=from_context.inbox_prefix)
-    for field in _VARIABLES:
-        value = getattr(from_variables, field)
-        if field in _CREDENTIAL_FIELDS and who_is_given:
-            continue
-        may_use_context = field not in _CREDENTIAL_FIELDS or not credential_field
-        if not value and may_use_context:
-            value = getattr(from_context, field)
-        setattr(merged, field, value)
+    merged = _merge_settings(
+        from_variables, from_context, has_credential_variable=bool(credential_field), omits_credentials=who_is_given
+    )
 
     # messages name the variable or the context that a setting came from
     context_label = f"context {context}"
@@ -112,6 +106,26 @@ def read_nats_environment(
     tls_from = "NATS_CA, NATS_CERT or NATS_KEY" if has_tls_variable else context_label
     user_label = f"the user of {credential_variable}" if credential_variable else context_label
     return NatsEnvironment(_validate(merged, credentials_from, tls_from, user_label), servers_from, credentials_from)
+
+
+def _merge_settings(
+    from_variables: Settings, from_context: Settings, *, has_credential_variable: bool, omits_credentials: bool
+) -> Settings:
+    """Take each setting from its variable, or from the context if the variable is empty.
+
+    If a variable has credentials, none come from the context. With ``omits_credentials`` the result has none at all.
+    """
+    merged = Settings(inbox_prefix=from_context.inbox_prefix)  # it has no variable
+    for field in _VARIABLES:
+        is_credential = field in _CREDENTIAL_FIELDS
+        if is_credential and omits_credentials:
+            continue
+        value = getattr(from_variables, field)
+        may_use_context = not (is_credential and has_credential_variable)
+        if not value and may_use_context:
+            value = getattr(from_context, field)
+        setattr(merged, field, value)
+    return merged
 
 
 def nats_context(name: str, environment: Mapping[str, str], option: str = "--context") -> Context:
@@ -132,7 +146,10 @@ def selected_context(environment: Mapping[str, str]) -> str:
 
 
 def saved_contexts(environment: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """Return the saved contexts that can be read, by name, each with its servers."""
+    """Return the name and the server URLs of each saved context of the nats command line.
+
+    A context that cannot be read is omitted. A file that does not end in .json is listed without servers.
+    """
     listing = list_directory(_nats_config_folder(environment) / "context", _MAX_CONTEXTS)
     file_names = listing.value if isinstance(listing, Seen) else ()
     contexts = []

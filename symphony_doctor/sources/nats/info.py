@@ -77,6 +77,7 @@ async def greet(
 
     def understand(info: Info | None, tls_first: bool) -> Greeting | str:  # noqa: FBT001
         if info is None:
+            # the server has closed the connection after the handshake
             return "the server requires TLS with a client certificate"
         # only a client port gives the connection an id
         if info.client_id is None:
@@ -106,20 +107,21 @@ async def greet_route(
 ) -> PortGreeting[RouteGreeting]:
     """Read the greeting of a route port: it names the server behind the address.
 
-    A port with TLS presents its certificate, but sends INFO only to a trusted server. With ``is_plain``, no TLS is
-    expected, so the handshake is tried only after half of the time. A server that is merely slow would log the
-    handshake as a rejected route login.
+    The doctor first waits for a plain INFO, and tries a TLS handshake if none comes. With ``is_plain``, no TLS is
+    expected, so it waits longer: a server that is merely slow would log the handshake as a rejected route login.
     """
 
     def understand(info: Info | None, tls_first: bool) -> RouteGreeting | str:  # noqa: FBT001
         if info is None:
-            return RouteGreeting("", "", "", tls=True)
+            # a port with TLS presents its certificate, but sends INFO with its names only to a trusted server
+            return RouteGreeting(server_name="", server_id="", cluster="", tls=True)
         if info.client_id is not None:
             return "this is not a route port, but a client port"
         return RouteGreeting(info.server_name, info.server_id, info.cluster, tls_first, info.connect_urls or ())
 
-    patience = inf if is_plain else PATIENCE
-    return await _greet_either_way(host, port, deadline, understand, patience=patience)
+    # the wait for a plain INFO ends after half of the remaining time in any case
+    max_seconds_before_tls = inf if is_plain else PATIENCE
+    return await _greet_either_way(host, port, deadline, understand, patience=max_seconds_before_tls)
 
 
 async def _greet_either_way(
@@ -163,7 +165,8 @@ async def _greet_either_way(
 async def _greet_without_tls(host: str, port: int, deadline: Deadline, understand: Understand[T]) -> PortGreeting[T]:
     """Connect without TLS and read the INFO line. Then read the certificate, if INFO announces TLS.
 
-    The greeting records how long the server took to send INFO. A failure is returned as missing evidence.
+    ``understand`` converts the INFO to a greeting. The greeting records how long the server took to send INFO,
+    rounded down to a quarter of a second. A failure is returned as missing evidence.
     """
     address = format_address(host, port)
     try:
@@ -232,8 +235,9 @@ async def _read_info_after_handshake(
 ) -> PortGreeting[T] | None:
     """Do the TLS handshake and read the INFO line. Return ``None`` if the handshake fails.
 
-    INFO gets half of the remaining time. If none arrives, the port is reported as not NATS only if that wait was
-    clearly longer than the handshake; otherwise the server may just be busy.
+    ``understand`` converts the INFO to a greeting. INFO gets half of the remaining time. If none arrives, the port
+    is reported as not NATS only if that wait was clearly longer than the handshake; otherwise the server may just be
+    busy.
     """
     seconds_before_handshake = deadline.remaining
     try:
@@ -248,7 +252,7 @@ async def _read_info_after_handshake(
         async with asyncio.timeout(info_timeout):
             line = await stream.readline(MAX_LINE_BYTES)
     except TimeoutError:
-        may_be_busy = info_timeout < PATIENCE + handshake_seconds
+        may_be_busy = info_timeout < PATIENCE + handshake_seconds  # PATIENCE is the usual wait for INFO, in seconds
         if may_be_busy:
             return PortGreeting(Missing.of(Reason.TIMED_OUT, address, "after the TLS handshake"), certificate)
         missing = Missing.of(Reason.WRONG_KIND, address, "not a NATS port: it uses TLS but sends no valid INFO line")
@@ -259,7 +263,9 @@ async def _read_info_after_handshake(
         greeting, _ = _parse_info(line, address, understand, tls_first=True)
     else:
         # a server that requires a client certificate closes the connection without INFO
-        greeting = _as_evidence(understand(None, True), address)  # noqa: FBT003
+        no_info = None
+        tls_first = True
+        greeting = _as_evidence(understand(no_info, tls_first), address)
     return PortGreeting(greeting, certificate)
 
 
@@ -272,7 +278,8 @@ def _parse_info(
 ) -> tuple[Evidence[T], Info | None]:
     """Return the greeting in the first line of a port, and the INFO that it is made from.
 
-    If the line is not a valid INFO, return the reason and ``None``. An empty line means a closed connection.
+    ``understand`` converts the INFO to a greeting, or to an error message if it is from the wrong kind of port. If
+    the line is not a valid INFO, return the reason and ``None``. An empty line means a closed connection.
     """
     if not line:
         return Missing.of(Reason.CLOSED, address), None

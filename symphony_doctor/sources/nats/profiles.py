@@ -50,7 +50,11 @@ class Profiles(Struct):
     async def _fetch_from(
         self, server_id: str, answers: ServerAnswers, connections: Sequence[Connection], seconds: float
     ) -> None:
-        """Fetch the wanted profiles of one server, one at a time: directly if possible, or else through a route."""
+        """Fetch the wanted Go profiles of one server (PROFILEZ), one at a time, and store each, or its failure.
+
+        A direct connection is preferred; otherwise the request goes through a route. ``answers`` are the server's
+        earlier responses. Each request may take ``seconds``, plus the time for which a CPU profile measures.
+        """
         direct_connections = [connection for connection in connections if connection.server_id == server_id]
         has_responded = any(isinstance(response, Seen) for response in _responses(answers))
         if not direct_connections and not has_responded:
@@ -94,12 +98,12 @@ def _unpack_profile(answer: _Profilez) -> Evidence[bytes]:
     """
     content = answer.profile or b""
     if content.startswith(_GZIP):
-        unpacker = zlib.decompressobj(wbits=31)
+        unpacker = zlib.decompressobj(wbits=31)  # 31 selects the gzip format
         try:
             content = unpacker.decompress(content, _MAX_PROFILE_BYTES)
         except zlib.error:
             content = b""
-        content = content if unpacker.eof else b""
+        content = content if unpacker.eof else b""  # without its end, it is cut off or exceeds the limit
     if not content:
         return Missing.of(Reason.UNEXPECTED_RESPONSE, "PROFILEZ", f"an error: {answer.error or 'no valid profile'}")
     return Seen(content, "PROFILEZ")

@@ -393,40 +393,41 @@ def add_answers(facts: HostFacts, asks: tuple[Query, ...], data: bytes) -> None:
 
 
 def _add_answer(facts: HostFacts, query: Query, reader: io.BytesIO) -> None:  # noqa: C901, PLR0912 - one case for each verb
-    """Read the answer to one query from ``reader``, and store it in ``facts``. Raises ``AnswerError``.
+    """Read the remote script's answer to one query from ``reader``, and store it in ``facts``.
 
-    The module's docstring defines the verbs. The content for ``R`` is not here: it follows at the end of the round.
+    The verb of a query is one letter that says what was asked. Raises ``AnswerError`` for a malformed answer.
     """
+    # these answers begin with the status of the path; for P, that is all
     if query.verb in {"P", "R", "L"}:
         facts.status[query.path] = _status(_line(reader))
     match query.verb:
-        case "R":
+        case "R":  # read a file; its content follows in an archive after all answers
             facts.read.add(query.path)
-        case "L":
+        case "L":  # list a directory
             facts.names[query.path] = _directory_entries(reader)
-        case "C":
+        case "C":  # the path without links
             facts.real[query.path] = _line(reader)
-        case "O":
+        case "O":  # type, permissions and owner
             facts.entries[query.path] = _entry(_line(reader), query.path)
-        case "Y":
+        case "Y":  # the same for everything below a directory
             facts.trees[query.path] = _tree(_block(reader))
-        case "M":
+        case "M":  # ctime
             facts.changed[query.path] = _change_time(_line(reader))
-        case "S":
+        case "S":  # size in bytes
             size = _line(reader)
             facts.sizes[query.path] = int(size) if re.fullmatch(r"[0-9]{1,18}", size) else None
-        case "D":
+        case "D":  # space and inodes of the disk
             facts.disks[query.path] = _disk(_line(reader), query.path)
-        case "N":
+        case "N":  # listening ports
             hexadecimal_ports = re.findall(r"\b[0-9A-F]{4}\b", _line(reader))
             facts.ports = frozenset(int(port, 16) for port in hexadecimal_ports)
-        case "V":
+        case "V":  # server processes
             facts.processes = server_processes(_block(reader))
-        case "J" | "T" | "K" | "U":
+        case "J" | "T" | "K" | "U":  # texts of many lines: journald entries (J, T, K), and unit files (U)
             facts.texts[query] = _block(reader)
-        case "A" | "E" | "I" | "Q":
+        case "A" | "E" | "I" | "Q":  # texts of one line: user id, a file in /proc, device and inode, public key
             facts.texts[query] = os.fsencode(_line(reader))
-        case "G":
+        case "G":  # the ends of log files
             facts.logs.update((path, _log(reader)) for path in query.paths)
 
 
@@ -526,11 +527,13 @@ def _disk(text: str, path: str) -> Disk | None:
     free_bytes = max(0, int(sizes["free"])) * 1024
     mount_text, _, directory_text = text[sizes.end() :].rpartition("|")
     mount = re.fullmatch(r"(.*) (\d{1,20}) (\d{1,20}) (\S.*)", mount_text.strip())
-    mounted_at, inodes, free_inodes, kind = mount.groups() if mount else (mount_text.strip(), 0, 0, "")
-    share = shared_directory(kind, source, mounted_at, path)
+    mounted_at, inodes, free_inodes, file_system_type = mount.groups() if mount else (mount_text.strip(), 0, 0, "")
+    nfs_path = shared_directory(
+        file_system_type, source, mounted_at, path
+    )  # the path on the NFS server; empty without NFS
     device = device_of(source)
     inode = _inode(directory_text, source)
-    return Disk(used_bytes + free_bytes, free_bytes, share, int(inodes), int(free_inodes), mounted_at, device, inode)
+    return Disk(used_bytes + free_bytes, free_bytes, nfs_path, int(inodes), int(free_inodes), mounted_at, device, inode)
 
 
 def _inode(text: str, source: str) -> str:

@@ -66,6 +66,7 @@ def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, 
         return Reason.NO_CONNECTION, "the SSH port refuses connections. Start sshd, or add the port to the URL"
     if re.search("(?:connection|operation).* timed out", lower):
         return Reason.TIMED_OUT, f"while connecting. Try `{command} true`"
+    # a shell exits with 126 or 127 if it cannot run or find a program, and sudo with 1 if it refuses
     if "sudo:" in lower or "sudoers" in lower or (host.sudo and status in {1, 126, 127}):
         return Reason.NO_CONNECTION, sudo_obstacle(host, lower)
     if status in {126, 127}:
@@ -177,7 +178,7 @@ class RemoteSession:
         try:
             if self._transport is None:
                 await self._connect(deadline)
-            if WATCH in data:
+            if WATCH in data:  # this query reports the server processes later, so an earlier report must not count
                 self._ends.reported.clear()
             self._send(data)
             packed = await self._read_answer(deadline)
@@ -254,7 +255,11 @@ class RemoteSession:
                 self.seen_as = None
 
     async def _start_shell(self, program: str, deadline: Deadline) -> None:
-        """Start the program that opens a shell on the host, and send it the script. Raises ``OSError``."""
+        """Start the program that opens a shell on the host, and send it the script that answers the doctor's queries.
+
+        A container needs no login. For SSH, the shared connection is opened first, and sudo is tried with a password
+        that is known already. Raises ``OSError``, or ``UnreachedError`` if the login fails.
+        """
         reading_script = script(self._separator).decode()
         host = self.host
         if isinstance(host, ContainerHost):
@@ -264,7 +269,7 @@ class RemoteSession:
             return
         if failure := await log_in(host, self.environment, deadline.remaining):
             raise UnreachedError(connection_failure(host, self.where, failure.errors, failure.status))
-        # the login and the trial of sudo can each take a connection, so each gets the whole timeout
+        # the login and the trial of sudo can each take a connection, so `note_progress` renews the timeout after each
         if deadline.remaining:
             deadline.note_progress()
         if await unlock_sudo((host,), self.environment, deadline.remaining, may_ask=False):
@@ -292,13 +297,14 @@ class RemoteSession:
             pipe.write(data)
 
     async def _read_answer(self, deadline: Deadline) -> bytes:
-        """Wait for the next separator, and return the output before it. Any output counts as progress.
+        """Wait for the separator that ends an answer of the remote script, and return the output before it.
 
-        Raises ``TimeoutError``, or ``UnreachedError`` if the host sends too much or the connection ends first.
+        Any output counts as progress, which can extend the deadline. Raises ``TimeoutError``, or ``UnreachedError``
+        if the host sends too much or the connection ends first.
         """
-        process = self._ends
+        process = self._ends  # collects the output of the ssh or container process
         async with deadline.enforced():
-            while not process.is_complete:
+            while not process.is_complete:  # until the separator, too much output, or the end of the process
                 process.changed.clear()
                 await process.changed.wait()
                 deadline.note_progress()

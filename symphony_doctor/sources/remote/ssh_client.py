@@ -83,7 +83,7 @@ async def log_in(host: SshHost, environment: Mapping[str, str], seconds: float =
     caller = sudo_caller(environment)
     try:
         async with asyncio.timeout(seconds):
-            if caller is not None and host.url not in _chosen_users:
+            if caller is not None and host.url not in _chosen_users:  # the first call for this host under sudo
                 return await _choose_user(host, environment, caller, seconds)
             master = await _open_shared_connection(_user_of(host, environment), host, environment, seconds)
     except TimeoutError:
@@ -96,9 +96,10 @@ async def log_in(host: SshHost, environment: Mapping[str, str], seconds: float =
 async def _choose_user(
     host: SshHost, environment: Mapping[str, str], caller: SudoCaller, seconds: float
 ) -> FailedLogin | None:
-    """Try to log in as root and as the ``caller`` of sudo, and remember the first that works.
+    """Find out as which local user ssh can log in: root (``None``) or the ``caller`` of sudo. Remember the first.
 
-    Return ``None`` after a success. Otherwise return a failure, preferably that of the user who owns the shell.
+    Return ``None`` after a success. Otherwise return a failure, preferably that of the user who owns the shell. The
+    choice is stored in ``_chosen_users``, and later connections to the host use it without trying both again.
     """
     users = await _users_to_try(host, environment, caller)
     failures: dict[SudoCaller | None, FailedLogin] = {}
@@ -224,7 +225,8 @@ def ssh_command(
 ) -> tuple[str, ...]:
     """Return the program and the arguments that run ``remote_command`` in the login shell on ``host``.
 
-    ``options`` come before the defaults and so override them: ssh takes the first value of an option.
+    ``options`` come before the defaults and so override them: ssh takes the first value of an option. If a master
+    connection to the host is logged in already, the command reuses it through its control socket.
     """
     user = _user_of(host, environment)
     if master := _shared_master(user, host):
@@ -270,6 +272,7 @@ def _command_line(
     else:
         # the shell restores that user's variables, after root's privileges are gone
         program = (*_as_user(user), "/bin/sh", "-c", _WITH_EXPORTS, "sh", "ssh")
+    # if the user has not asked for SSH to this host, its key must be known, and no ProxyCommand runs
     strict_options = _UNASKED_OPTIONS if host.is_unasked else ()
     timeout_option = ("-o", f"ConnectTimeout={max(1, math.ceil(connect_seconds))}")
     all_options = (*options, *_DEFAULT_OPTIONS, *strict_options, *timeout_option, *host.options)
@@ -288,8 +291,9 @@ def _as_user(user: SudoCaller) -> tuple[str, ...]:
 def _environment(user: SudoCaller | None, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the environment of ssh, without the doctor's secrets and without password dialogs.
 
-    If ssh runs as ``user``, the caller of sudo, one further variable has a shell command that restores that user's
-    own.
+    If the doctor runs under sudo, ssh can run as ``user``, the caller of sudo. It then needs that user's variables,
+    which must take effect only after root's privileges are gone. So they are passed as one ``export`` command in the
+    variable ``_EXPORTS``, which a shell evaluates just before it starts ssh.
     """
     doctor_variables = {**child_environment(environment), "SSH_ASKPASS_REQUIRE": "never"}
     if user is None:
@@ -299,6 +303,7 @@ def _environment(user: SudoCaller | None, environment: Mapping[str, str]) -> dic
     variables = child_environment(process.environment) if process is not None else {}
     variables |= {"HOME": user.home, "USER": user.name, "LOGNAME": user.name, "SSH_ASKPASS_REQUIRE": "never"}
     variables.setdefault("SHELL", user.shell or "/bin/sh")
+    # only the variables that a shell can set
     names = [name for name in variables if name.isascii() and name.isidentifier() and name not in _SHELL_VARIABLES]
     assignments = [f"{name}={shlex.quote(variables[name])}" for name in names]
     return {**doctor_variables, _EXPORTS: f"export {' '.join(assignments)}"}

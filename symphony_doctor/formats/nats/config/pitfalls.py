@@ -37,7 +37,11 @@ def pitfalls(config: Map) -> tuple[Pitfall, ...]:
 
 
 def _block_pitfalls(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
-    """Yield the pitfalls of a block and of all blocks in it. The allowlist ``rule`` decides what may be quoted."""
+    """Yield the pitfalls of a block and of all blocks in it: values that the server reads differently than they look.
+
+    ``path`` has the keys that lead to the block. ``rule`` is the block's part of the allowlist of keys and values
+    that are not secret, and so may be shown in a report. With ``None``, nothing is known to be safe.
+    """
     yield from _duplicate_keys(block, path, rule)
     is_resolver = len(path) == 1 and path[0].lower() in RESOLVERS
     if is_resolver:
@@ -55,7 +59,8 @@ def _block_pitfalls(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[P
 def _duplicate_keys(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
     """Yield a pitfall for each key that one file sets again in the same block: the server uses only one value."""
     first_entries: dict[str, Entry] = {}
-    # deeper blocks can have keys that users choose, such as the names of accounts, and there the case matters
+    # The server ignores the case of keys at the top level, and in its own blocks there, such as `cluster`.
+    # Deeper blocks can have keys that users choose, such as the names of accounts, and there the case matters.
     ignores_case = not path or (len(path) == 1 and path[0].lower() in BLOCKS)
     for entry in block.entries:
         name = entry.key.lower() if ignores_case else entry.key
@@ -64,17 +69,21 @@ def _duplicate_keys(block: Map, path: tuple[str, ...], rule: Rule) -> Iterator[P
         if first is entry or first.position.file != entry.position.file:
             continue
         if first.key == entry.key:
-            read = "only the last value"
+            server_reads = "only the last value"
         else:
-            read = "one of them at random, because it ignores the case of keys"
+            server_reads = "one of them at random, because it ignores the case of keys"
         first_key = _shown_key(first.key, rule)
         key = _shown_key(entry.key, rule)
         written = f"{first_key} on line {first.position.line} and {key} on line {entry.position.line}"
-        yield Pitfall((*path, key), entry.position, written, read, "keep only one of them")
+        yield Pitfall((*path, key), entry.position, written, server_reads, "keep only one of them")
 
 
 def _number_with_unit(value: Scalar, path: tuple[str, ...], rule: Rule) -> Iterator[Pitfall]:
-    """Yield a pitfall if the server multiplies an unquoted value that is not a size: ``2m`` is 2,000,000."""
+    """Yield a pitfall if the server reads the suffix of an unquoted number as a multiplier: ``2m`` is 2,000,000.
+
+    This is reported for durations, and for keys whose value may be a secret; such a value is not shown. ``rule``
+    says how the key's value is masked: it is a ``Shape`` only for a setting whose values may be shown.
+    """
     match = None if value.quoted else _SUFFIXED.fullmatch(value.written)
     if match is None or not isinstance(value.value, int):
         return
