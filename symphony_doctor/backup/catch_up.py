@@ -80,21 +80,24 @@ class CatchUp:
         """the most bytes that the live stream has reported"""
 
     async def run(self, write: Callable[[bytes], object]) -> CaughtUp:
-        """Read from the stream in rounds until every key has a value or the rounds run out, and write the archive.
+        """Add the keys that a bucket's snapshot lacks from the live stream, and pass the new archive to ``write``.
 
-        Rounds also continue while the selected messages exceed the stream's limits, and for a short time while they
-        exceed its largest size so far. ``write`` gets the bytes of the new archive. Raises ``RequestFailed``,
-        ``S2Error`` and ``OSError``.
+        Each round reads what the stream has got since the last one, and selects the messages to save. The rounds end
+        when every key has a value and the selection fits the stream's limits, or after ``_MAX_ROUNDS``. Return the
+        archive's counts, with a description of any data that it still lacks. Raises ``RequestFailed``, ``S2Error``
+        and ``OSError``.
         """
         await asyncio.to_thread(self._read_archive)
         selection = await self._run_round()
         missing = selection.missing
         async for attempt in poll(every=_PAUSE_SECONDS):
-            # values from different moments can be larger together than the stream has ever been
+            # values from different moments can be larger together than the stream has ever been; further rounds get a
+            # short time to find a smaller selection
             is_size_accepted = selection.size <= self._peak_size or attempt.waited > _SHRINK_WAIT_SECONDS
             if attempt.count == _MAX_ROUNDS:
                 break
-            if is_size_accepted and not self._describe_gap(selection, missing):
+            is_complete = is_size_accepted and not self._describe_gap(selection, missing)
+            if is_complete:
                 break
             selection = await self._run_round()
             # only a key that every listing has can have existed during the whole backup
@@ -109,13 +112,15 @@ class CatchUp:
             self._blocks.append(block)
 
     async def _run_round(self) -> Selection:
-        """List the stream's subjects, read the messages that the catalog lacks, and select those to save.
+        """Read the messages that the live stream has got since the last round, and return the messages to save.
 
-        Raises ``RequestFailed``, also if the stream was recreated.
+        The catalog is the table of all messages that were read so far. A key that the stream lists, but for which
+        the catalog has no value, is requested by itself. Raises ``RequestFailed``, also if the stream was recreated.
         """
         at_once = live_messages.requests_at_once(self._client)
         listing = await live_messages.list_subjects(self._client, self._stream.name)
         self._note_state(listing.state)
+        # the messages before the stream's first sequence are gone, so they need not be requested
         self._read_until = max(self._read_until, listing.state.first_seq - 1)
         await self._read_up_to(listing.state.last_seq)
         # find out which of the messages that were read earlier the stream has removed since
@@ -159,25 +164,33 @@ class CatchUp:
             self._catalog.note_first(first)
 
     async def _read_value(self, subject: str) -> None:
-        """Read the newest value of a key, or the newest version of an object with its chunks.
+        """Add the newest value of a key, or the newest version of an object with its chunks, to the messages to save.
 
-        If the live stream itself lacks chunks of that version, the catalog accepts the object as damaged.
+        They are read from the live stream. If that stream itself lacks chunks of the object, the object is saved with
+        the chunks that exist, because no further reading could complete it.
         """
         client = self._client
         stream_name = self._stream.name
         message = await live_messages.last_message(client, stream_name, subject)
         if message is None:
+            # the key was removed after the listing
             return
         self._spool_message(message)
+
+        # only the description of an object refers to chunks
         chunks = chunks_of_object(message.name, message.data)
-        if chunks is None or self._catalog.count(chunks.subject) >= chunks.number:
+        if chunks is None:
+            return
+        has_all_chunks = self._catalog.count(chunks.subject) >= chunks.number
+        if has_all_chunks:
             return
         chunk_subject = chunks.subject.decode()
-        if first_unread_chunk := await live_messages.next_message(
-            client, stream_name, self._read_until + 1, chunk_subject
-        ):
+        first_unread_chunk = await live_messages.next_message(client, stream_name, self._read_until + 1, chunk_subject)
+        if first_unread_chunk:
+            # an object's chunks are written before its description
             unread = range(first_unread_chunk.sequence, message.sequence)
             await live_messages.read_unordered(client, stream_name, unread, self._spool_message, chunk_subject)
+
         listing = await live_messages.list_subjects(client, stream_name, chunk_subject)
         chunks_in_stream = listing.counts.get(chunk_subject, 0)
         chunks_read = self._catalog.count(chunks.subject)
@@ -185,7 +198,8 @@ class CatchUp:
         if not stream_lacks_chunks:
             return
         # the chunks also vanish if a client replaces the object, which is not damage
-        if await live_messages.last_message(client, stream_name, subject) == message:
+        is_still_newest = await live_messages.last_message(client, stream_name, subject) == message
+        if is_still_newest:
             self._catalog.note_damaged(message)
 
     def _spool_message(self, message: ArchiveEntry) -> None:
@@ -254,6 +268,7 @@ class CatchUp:
     def _state_of(self, selection: Selection) -> dict[str, Any]:
         """Return the state that STREAM.INFO would report for a stream with only the selected messages."""
         catalog = self._catalog
+        # the catalog has a row for each message; the rows of a subject are sorted by sequence
         rows_of_subjects = selection.rows.values()
         first_seq = min((catalog.sequences[rows[0]] for rows in rows_of_subjects), default=self._read_until + 1)
         state: dict[str, Any] = {

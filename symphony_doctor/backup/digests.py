@@ -19,6 +19,7 @@ def damage_of(folder: Path, file: SavedFile) -> str:
     size = 0
     try:
         with open_inside(folder, file.path) as opened:
+            # a file that is too long need not be read to its end
             while size <= file.size:
                 block = opened.read(_BLOCK_BYTES)
                 if not block:
@@ -28,12 +29,13 @@ def damage_of(folder: Path, file: SavedFile) -> str:
     except OSError as error:
         return reason_of(error)
     if size != file.size:
-        return f"it is {'shorter' if size < file.size else 'longer'} than {file.size:,} bytes"
+        difference = "shorter" if size < file.size else "longer"
+        return f"it is {difference} than {file.size:,} bytes"
     return "" if digest.hexdigest() == file.sha256 else "its digest does not match"
 
 
 def damaged_files(backup: Backup, files: Iterable[SavedFile] | None = None) -> dict[str, str]:
-    """Return path and reason of each damaged file among ``files``, which are all by default."""
+    """Verify some ``files`` of a backup, by default all, and return the reason for each damaged one by its path."""
     if files is None:
         files = backup.manifest.files()
     reasons = {}

@@ -61,11 +61,12 @@ async def can_do_without_snapshot(client: JetStream, before: StreamInfo) -> bool
 
 
 async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: StreamInfo, advance: Advance) -> None:
-    """Correct a received snapshot for the writes of clients between the states ``before`` and ``after`` it.
+    """Correct a received snapshot, the ``draft``, for the writes of clients while the server was sending it.
 
-    A tar file gets the blocks that the server has skipped, and a bucket gets its missing keys from the live stream. The
-    counts of any other stream are marked as inexact. The ``draft`` and its file are changed in place, and ``advance``
-    gets the number of bytes of each write. Raises ``RequestFailed`` and ``OSError``.
+    ``before`` and ``after`` are the stream as it was read before and after the snapshot. A tar file gets the blocks
+    that the server has skipped, and a bucket gets its missing keys from the live stream. The counts of any other stream
+    are marked as inexact. The draft and its file are changed in place, and ``advance`` gets the number of bytes of each
+    write. Raises ``RequestFailed`` and ``OSError``.
     """
     if _is_exact(draft, before, after):
         return
@@ -74,22 +75,43 @@ async def complete(client: JetStream, draft: Draft, before: StreamInfo, after: S
     last_seq = 0 if draft.is_empty else draft.head.state["last_seq"]
     try:
         if draft.kind == TAR and not draft.is_empty:
-            with draft.path.open("rb") as file:
-                archive = await asyncio.to_thread(Archive, file)
-                skipped = await asyncio.to_thread(skipped_blocks, archive, last_seq)
-                # the repair also drops deleted records, as ``CatchUp`` requires
-                if skipped or is_bucket:
-                    with _replacing(draft, advance) as write:
-                        await repair_tar(client, before.name, archive, last_seq, write)
-        if not is_bucket:
+            await _repair_blocks(client, draft, before.name, last_seq, advance, is_bucket=is_bucket)
+        if is_bucket:
+            await _add_missing_keys(client, draft, before, last_seq, advance)
+        else:
             draft.has_exact_counts = False
-            return
-        with draft.path.open("rb") as file, tempfile.TemporaryFile(dir=draft.path.parent) as spool:
-            archive = await asyncio.to_thread(Archive, file)
-            with _replacing(draft, advance) as write:
-                result = await CatchUp(client, before, archive, last_seq, spool, advance).run(write)
     except S2Error as error:
         raise RequestFailed(f"the server's snapshot is not valid: {error}") from None
+
+
+async def _repair_blocks(
+    client: JetStream, draft: Draft, stream_name: str, last_seq: int, advance: Advance, *, is_bucket: bool
+) -> None:
+    """Rewrite a snapshot's tar file if the server has skipped blocks up to ``last_seq``, or if it is of a bucket.
+
+    The skipped messages are read from the live stream. The rewriting also drops deleted records, as the later search
+    for a bucket's missing keys requires. ``advance`` gets the number of bytes of each write.
+    """
+    with draft.path.open("rb") as file:
+        archive = await asyncio.to_thread(Archive, file)
+        skipped = await asyncio.to_thread(skipped_blocks, archive, last_seq)
+        if skipped or is_bucket:
+            with _replacing(draft, advance) as write:
+                await repair_tar(client, stream_name, archive, last_seq, write)
+
+
+async def _add_missing_keys(
+    client: JetStream, draft: Draft, stream: StreamInfo, last_seq: int, advance: Advance
+) -> None:
+    """Rewrite a bucket's snapshot, which ends at ``last_seq``, with the keys that only the live stream has.
+
+    The draft gets the new counts, and in ``gap`` a description of any data that it still lacks. ``advance`` gets the
+    number of bytes of each write.
+    """
+    with draft.path.open("rb") as file, tempfile.TemporaryFile(dir=draft.path.parent) as spool:
+        archive = await asyncio.to_thread(Archive, file)
+        with _replacing(draft, advance) as write:
+            result = await CatchUp(client, stream, archive, last_seq, spool, advance).run(write)
     draft.head = Head(draft.head.config, draft.head.state | result.state)
     draft.gap = result.gap
 

@@ -51,14 +51,18 @@ EarlierCopies = dict[tuple[str, str], list[EarlierCopy]]
 
 
 def latest_backups(directory: Path) -> list[Backup]:
-    """Return the newest usable complete backup and incomplete backup, if any, the later first. Raises ``OSError``."""
+    """Return at most two backups in a directory: the newest complete one and the newest incomplete one.
+
+    Only usable backups count. The later of the two comes first. Raises ``OSError``.
+    """
     if not directory.exists():
         return []
     complete_folders = folders_in(directory)
     incomplete_folders = folders_in(directory, INCOMPLETE)
     backups = []
-    for folders in (complete_folders, incomplete_folders):
-        for folder in folders:
+    for newest_first in (complete_folders, incomplete_folders):
+        for folder in newest_first:
+            # a folder without a valid manifest has no backup
             if backup := describe(folder).backup:
                 backups.append(backup)
                 break
@@ -135,7 +139,8 @@ class OpenFolder:
         archive = replace(stream.archive, path=f"{relative}/{posixpath.basename(stream.archive.path)}")
         if copy.folder == self.path:
             # this backup continues in the folder of an interrupted one, so the files only need the right paths
-            return stream if (meta, archive) == stream.files else None
+            has_right_paths = (meta, archive) == stream.files
+            return stream if has_right_paths else None
         shutil.rmtree(self.path / relative, ignore_errors=True)
         make_directory(self.path / relative)
         try:
@@ -180,11 +185,11 @@ def _remove_strays(folder: Path, paths_to_keep: set[str]) -> list[str]:
     remaining = []
     for parent, _, names in os.walk(folder, topdown=False):
         paths = [f"{parent}/{name}" for name in names]
-        kept = [path for path in paths if path[prefix_length:] in paths_to_keep]
-        for stray in set(paths) - set(kept):
+        wanted_paths = [path for path in paths if path[prefix_length:] in paths_to_keep]
+        for stray in set(paths) - set(wanted_paths):
             Path(stray).unlink()
-        remaining += kept
-        is_empty_subdirectory = not kept and parent != str(folder) and not any(Path(parent).iterdir())
+        remaining += wanted_paths
+        is_empty_subdirectory = not wanted_paths and parent != str(folder) and not any(Path(parent).iterdir())
         if is_empty_subdirectory:
             Path(parent).rmdir()
         else:
@@ -198,6 +203,7 @@ def _new_name(directory: Path, started_at: datetime) -> str:
     It is the start time, or else the time of the newest folder with the next number, as in ``20250101T000000Z-2``.
     """
     name = f"{started_at:%Y%m%dT%H%M%SZ}"
+    # the times and numbers of the newest folders that would not sort before that name
     conflicts = []
     for suffix in ("", INCOMPLETE):
         newest_first = folders_in(directory, suffix)

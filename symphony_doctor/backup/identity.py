@@ -47,7 +47,7 @@ def _parse_recipient(text: str) -> Any:  # noqa: ANN401 - pyrage has no common t
 
 
 def encrypt_identity(files: Mapping[str, bytes], encryption: Encryption) -> bytes:
-    """Pack and encrypt files by their member names, in memory."""
+    """Return an encrypted tar archive of the ``files``, given as content by name. Nothing is written to the disk."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
         for name, content in files.items():
@@ -62,9 +62,10 @@ def encrypt_identity(files: Mapping[str, bytes], encryption: Encryption) -> byte
 
 
 def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
-    """Return the original configuration files by ``NodeFile.member``.
+    """Decrypt the nodes' configuration files in a backup, and return the content of each by its name in the archive.
 
-    ``secret`` is the text of a private key file of age or SSH, or the passphrase. Raises ``InputError``.
+    Those names are the manifest's ``NodeFile.member``. ``secret`` is the text of a private key file of age or SSH,
+    or the passphrase. Raises ``InputError``, also if the backup has no such files or lacks one of them.
     """
     identity = backup.manifest.identity
     if identity is None:
@@ -81,7 +82,8 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
     except pyrage.IdentityError:
         raise InputError(f"cannot decrypt {path}: expected an unencrypted private key of age or SSH") from None
     except pyrage.DecryptError:
-        raise InputError(f"cannot decrypt {path}: wrong {'key' if identity.recipients else 'passphrase'}") from None
+        secret_kind = "key" if identity.recipients else "passphrase"
+        raise InputError(f"cannot decrypt {path}: wrong {secret_kind}") from None
     member_names: set[str] = set()
     for node in backup.manifest.nodes:
         member_names.update(file.member for file in node.files)

@@ -50,7 +50,11 @@ def requests_at_once(client: JetStream) -> int:
 
 
 async def list_subjects(client: JetStream, stream: str, pattern: str = ">") -> Listing:
-    """List the matching subjects. The result has each one that exists during the whole call."""
+    """Return the number of messages on each subject of a stream that matches the ``pattern``.
+
+    A server returns the subjects in pages, and clients can remove some between two requests. The pages are read with
+    an overlap, so that the result has every subject that exists during the whole call.
+    """
 
     async def read_page(offset: int) -> _SubjectsPage:
         body = {"subjects_filter": pattern, "offset": offset}
@@ -99,6 +103,7 @@ async def read_in_order(client: JetStream, stream: str, first: int, last: int) -
         requested = range(sequence, min(sequence + request_count, last + 1))
         for message in await for_each(partial(next_message, client, stream), requested):
             if message is None or message.sequence > last:
+                # the range has no further message, so this batch is the last
                 sequence = last + 1
                 break
             # all requests for the sequences of a gap return the same message
@@ -107,7 +112,8 @@ async def read_in_order(client: JetStream, stream: str, first: int, last: int) -
                 sequence = message.sequence + 1
         yield batch
         largest_payload = max((len(message.data) for message in batch), default=0)
-        request_count = max(1, min(AT_ONCE, 2 * len(batch), _BATCH_BYTES // (largest_payload + 1)))
+        messages_that_fit = _BATCH_BYTES // (largest_payload + 1)
+        request_count = max(1, min(AT_ONCE, 2 * len(batch), messages_that_fit))
 
 
 async def read_unordered(

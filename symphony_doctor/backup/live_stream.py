@@ -64,18 +64,22 @@ class LiveStream(Struct, frozen=True):
 
 
 async def read_stream(client: JetStream, name: str, seconds: float = ELECTION_SECONDS) -> LiveStream:
-    """Query a stream and its consumers. Raises ``RequestFailed``, with the code ``NO_STREAM`` if it does not exist.
+    """Query the state of a stream, its online consumers, and the position that each of its sources has reached.
 
-    ``seconds`` is how long to wait for the stream's leader.
+    Consumers that do not respond are named in ``unanswered``, unless they are known to be ephemeral. ``seconds`` is
+    how long to wait for the stream's leader. Raises ``RequestFailed``, with the code ``NO_STREAM`` if the stream
+    does not exist.
     """
     info = await client.stream(name, seconds)
     source_positions = await positions(client, info)
     if not info.state.consumer_count:
         return LiveStream(info, positions=source_positions)
-    listed, unanswered = await client.pages(f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION_SECONDS)
+    listed_consumers, unanswered = await client.pages(
+        f"$JS.API.CONSUMER.LIST.{name}", Page[ConsumerInfo], ELECTION_SECONDS
+    )
     # an offline consumer can be listed too, with its configuration and without a name
-    ephemeral_names = {consumer.config.get("name") for consumer in listed if not is_durable(consumer.config)}
-    online_by_name = {consumer.name: consumer for consumer in listed if consumer.name}
+    ephemeral_names = {consumer.config.get("name") for consumer in listed_consumers if not is_durable(consumer.config)}
+    online_by_name = {consumer.name: consumer for consumer in listed_consumers if consumer.name}
     online = sorted(online_by_name.values(), key=lambda consumer: consumer.name)
     return LiveStream(
         info,

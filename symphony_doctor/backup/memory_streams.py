@@ -87,11 +87,14 @@ def _position_document(position: Sequences, last_seq: int) -> dict[str, int]:
 
 
 async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -> None:
-    """Create a stream, and publish the unexpired messages of a stream.arc.s2 with their sequences. Their times are new.
+    """Restore a stream in memory from a stream.arc.s2 ``file``: create the stream, and publish each unexpired message.
 
-    A server skips no sequence, so temporary empty messages, the fillers, use up those of deleted messages. The stream
-    keeps a staging configuration that clients cannot publish to. The caller creates the consumers, and updates it to
-    ``config``. Raises ``RequestFailed``.
+    This is for servers before NATS 2.15, which cannot load such a stream. Each message keeps its sequence, but gets
+    a new time. A server skips no sequence, so temporary empty messages, the fillers, use up those of deleted
+    messages.
+
+    The stream is left with a staging configuration, whose private subjects keep clients out. The caller creates the
+    consumers, and then updates the stream to ``config``. Raises ``RequestFailed``.
     """
     name = config["name"]
     client = replace(client, seconds=_RESPONSE_SECONDS)
@@ -99,7 +102,8 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
     try:
         archive = Archive(file)
         # the first entry of an archive is the state of the stream
-        state = json.loads(next(archive.entries()).data)
+        state_entry = next(archive.entries())
+        state = json.loads(state_entry.data)
         next_sequence = _start_sequence(archive, state["first_seq"])
         if next_sequence > 1:
             staging["first_seq"] = next_sequence
@@ -108,6 +112,7 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
         # the doctor's clock must not decide which messages have expired
         server_time = datetime.fromisoformat(info.created)
         unexpired = (message for message in archive.messages() if not message.is_expired(config, server_time))
+        # a server checks ``Nats-Expected-`` headers again, so a filler must resemble the message that one refers to
         fillers = _Fillers(client, config, _expected_predecessors(unexpired))
         await fillers.make_room(staging)
         for message, headers, data in as_published(config, archive, server_time):
@@ -128,7 +133,11 @@ async def replay(client: JetStream, config: Mapping[str, Any], file: BinaryIO) -
 
 
 def _staging_config(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration of a stream during its replay: private subjects, and no setting that obstructs it."""
+    """Return the temporary configuration of a stream while a restore publishes its saved messages to it.
+
+    The stream has private subjects, so that no client can write to it. Every setting is off that would refuse or
+    remove a message, or forbid the purge of the temporary messages that stand in for deleted ones.
+    """
     prefix = f"{_STAGING_PREFIX}.{config['name']}"
     settings = {key: value for key, value in config.items() if key not in _SETTINGS_NOT_STAGED}
     return settings | {
@@ -221,10 +230,11 @@ class _Fillers:
 
 
 async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, headers: bytes, data: bytes) -> None:
-    """Publish a message to the stream ``name`` in a replay. Raises ``RequestFailed`` unless it gets ``sequence``.
+    """Publish a saved message to the stream ``name`` that is being restored, so that it is stored with ``sequence``.
 
-    A refused message is sent again with its ``Nats-Expected-`` headers disabled. One that counts as a duplicate is sent
-    again with the shortest duplicate window.
+    If the server refuses the message, it is sent again with its ``Nats-Expected-`` headers disabled. If the server
+    drops it as a duplicate, the stream's duplicate window is shortened, and it is sent again. Raises
+    ``RequestFailed`` unless it gets that sequence.
     """
     send = partial(client.deliver, f"{_STAGING_PREFIX}.{name}.{subject.decode()}", _Acknowledgement, data)
     with failing_as(f"cannot restore message {sequence} of stream {name}"):
@@ -232,12 +242,14 @@ async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, 
             try:
                 acknowledgement = await send(headers)
             except RequestUncertain:
+                # the server may have stored the message, so it must not be sent again
                 raise
             except RequestFailed:
                 acknowledgement = await send(_disable_headers(headers, b"Expected-"))
             if acknowledgement.seq == sequence:
                 return
             if not acknowledgement.duplicate:
+                # the message is stored with another sequence, which no retry can correct
                 break
             # two saved messages share an ID; they were far apart in time, but the replay sends both at once
             info = await client.stream(name)
@@ -246,17 +258,24 @@ async def _publish(client: JetStream, name: str, sequence: int, subject: bytes, 
 
 
 def _expected_predecessors(messages: Iterable[ArchiveEntry]) -> _Predecessors:
-    """Collect the deleted messages and the message IDs that the ``Nats-Expected-`` headers of ``messages`` name."""
+    """Collect what the ``Nats-Expected-`` headers of saved messages require of the messages before them.
+
+    A server checks these headers again when a restore publishes the messages. So a stand-in for a deleted message needs
+    the subject on which a later message expects it, or the ID that the next message expects.
+    """
     subject_by_sequence = {}
     id_header_by_sequence = {}
-    # an expected sequence of 0 means that the subject was empty, which needs no filler
+    # an expected sequence of 0 means that the subject was empty, which needs no stand-in
     seen_sequences = {0}
     for message in messages:
         expected = message.header(_EXPECTED_SEQUENCE_HEADER)
         if expected.isdigit():
             sequence = int(expected)
-            if sequence not in seen_sequences and sequence < message.sequence:
-                subject_by_sequence[sequence] = message.header(_EXPECTED_SEQUENCE_HEADER + b"-Subject") or message.name
+            is_deleted = sequence not in seen_sequences and sequence < message.sequence
+            if is_deleted:
+                # a further header can name another subject than that of the message itself
+                other_subject = message.header(_EXPECTED_SEQUENCE_HEADER + b"-Subject")
+                subject_by_sequence[sequence] = other_subject or message.name
         if expected_id := message.header(b"Nats-Expected-Last-Msg-Id"):
             id_header_by_sequence[message.sequence - 1] = _HEADER_BLOCK % (b"Nats-Msg-Id: " + expected_id)
         seen_sequences.add(message.sequence)
@@ -266,10 +285,11 @@ def _expected_predecessors(messages: Iterable[ArchiveEntry]) -> _Predecessors:
 def as_published(
     config: Mapping[str, Any], archive: Archive, now: datetime
 ) -> Iterator[tuple[ArchiveEntry, bytes, bytes]]:
-    """Yield each unexpired message, with the headers and the payload that make a server store it and do no more.
+    """Yield each unexpired message of an archive, with the headers and the payload to publish in a restore.
 
-    Headers that would start a batch or a schedule are disabled, as are those that the stream's ``config`` does not
-    allow. The message of a counter becomes an increment without a payload.
+    A server must only store the message, and not act on its headers again. So headers that would start a batch or a
+    schedule are disabled, as are those that the stream's ``config`` does not allow. The message of a counter becomes
+    an increment without a payload.
     """
     disabled_names = b"Batch-|Schedule"
     if not config.get("allow_msg_ttl"):

@@ -59,7 +59,11 @@ class MessageCatalog:
         return position < len(rows) and self.sequences[rows[position]] == message.sequence
 
     def add(self, message: ArchiveEntry, span: Span) -> None:
-        """Add a row for a new message, whose content is stored at ``span``. Note which older ones it rolls up."""
+        """Add a message to the table, and note what it says about other messages. Its content is stored at ``span``.
+
+        The description of an object names its chunks. A ``Nats-Rollup`` header removes all older messages of the
+        subject (``sub``) or of the stream (``all``).
+        """
         rows = self._rows.setdefault(message.name, array("I"))
         new_row = len(self.sequences)
         rows.insert(self._position(rows, message.sequence), new_row)
@@ -126,8 +130,8 @@ class MessageCatalog:
         if self._objects:
             used_chunk_subjects = self._select_complete_versions(selected)
             self._drop_unused_chunks(selected, used_chunk_subjects)
-        missing = {subject for subject in listing.counts if subject.encode() not in selected}
-        missing = {subject for subject in missing if not is_chunk_subject(subject.encode())}
+        unselected = {subject for subject in listing.counts if subject.encode() not in selected}
+        missing = {subject for subject in unselected if not is_chunk_subject(subject.encode())}
         if missing:
             # the listing spells a subject differently if it is not UTF-8
             missing.difference_update(map(_as_listed, selected))
@@ -140,7 +144,12 @@ class MessageCatalog:
         return bisect_left(rows, sequence, key=self.sequences.__getitem__)
 
     def _current_rows(self, subject: bytes, listing: Listing) -> Sequence[int]:
-        """Return the rows of a subject, without those that the stream is known to have removed."""
+        """Return the table rows of those messages of a subject that the live stream can still have, by rising sequence.
+
+        ``listing`` has the state and the subjects of that stream. Messages are left out if they are older than the
+        first one of the stream or of the subject, than a rollup of the whole stream, or than the bucket's history
+        allows.
+        """
         rows = self._rows[subject]
         first_seq = max(listing.state.first_seq, self._first_of_subject.get(subject, 0))
         if _as_listed(subject) in listing.counts:
@@ -156,10 +165,10 @@ class MessageCatalog:
         return rows[start:] if start else rows
 
     def _select_complete_versions(self, selected: dict[bytes, Sequence[int]]) -> set[bytes]:
-        """Give each object in ``selected`` its newest version that has all its chunks, or else remove the object.
+        """Choose the newest version of each object whose chunks were all read, and return the subjects of those chunks.
 
-        The chunks of these versions are selected too. Return their subjects. ``selected`` has the rows of the messages
-        to save, by subject, and is changed in place.
+        ``selected`` has the table rows of the messages to save, by subject, and is changed in place. It gets the
+        description and the chunks of each chosen version, and loses each object that has no complete version.
         """
         used_chunk_subjects = set()
         for subject in self._objects.keys() & selected.keys():
@@ -167,8 +176,10 @@ class MessageCatalog:
             current_rows = selected.pop(subject)
             for row in reversed(self._rows[subject]):
                 chunks = chunks_by_sequence.get(self.sequences[row])
-                if chunks and self.count(chunks.subject) < chunks.number:
+                lacks_chunks = chunks and self.count(chunks.subject) < chunks.number
+                if lacks_chunks:
                     continue
+                # an older version is saved alone, without the descriptions of the incomplete ones after it
                 is_newest_version = row == current_rows[-1]
                 selected[subject] = current_rows if is_newest_version else [row]
                 if chunks and chunks.number:

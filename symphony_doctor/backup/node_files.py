@@ -83,14 +83,19 @@ async def read_node_files(node: Node, shell: NodeShell | None) -> NodeFiles:
                 files[path] = ConfigFile(role, content)
         # each include that was just read can name further files
         tried = {*files, *unread}
-        to_read = {path: role for path, role in _referenced_files(nats_config, files, shell) if path not in tried}
+        referenced = _referenced_files(nats_config, files, shell)
+        to_read = {path: role for path, role in referenced if path not in tried}
     resolver_directory = node.account_files.where if isinstance(node.account_files, Seen) else ""
     return NodeFiles(node, directory=shell.directory, resolver=resolver_directory, by_path=files, unread=tuple(unread))
 
 
 async def read_store_keys(shell: NodeShell) -> list[str]:
-    """Return the secrets with which a node's store may be encrypted. Variables have the doctor's values."""
-    files = (await read_node_files(Node(shell.name), shell)).by_path
+    """Return the encryption keys in the ``jetstream`` block of a node's nats.config, both current and previous ones.
+
+    The list is empty if the file cannot be read or parsed. An environment variable in it gets the doctor's value.
+    """
+    node_files = await read_node_files(Node(shell.name), shell)
+    files = node_files.by_path
 
     def read(path: str) -> bytes:
         return files[path].content if path in files else b""
@@ -108,7 +113,11 @@ async def read_store_keys(shell: NodeShell) -> list[str]:
 
 
 def _referenced_files(nats_config: str, files: Mapping[str, ConfigFile], shell: NodeShell) -> list[tuple[str, Role]]:
-    """Return path and role of each file that nats.config names, directly or in the includes among ``files``."""
+    """Return the path and the role of each include and TLS file that a node's nats.config names.
+
+    ``nats_config`` is the path of that file, and ``files`` has those that were read so far. An include that has not
+    been read counts as empty, so the files that it names appear in a later call.
+    """
     if nats_config not in files:
         return []
     referenced: list[tuple[str, Role]] = []

@@ -39,17 +39,20 @@ def account_limits(backup: Backup, key: str) -> dict[str, Any]:
 
 
 def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: float = math.inf) -> tuple[str, str]:
-    """Return why a restore of a stream would fail, and how a restore would change it. At most one is not empty.
+    """Check the saved messages of a stream, and return a pair: why a restore would fail, and how it would change them.
 
-    Only an archive in the format of NATS 2.15 is read, and only until ``thread_time`` passes the ``deadline``. An
-    unreadable archive counts as a failure. Of several changes, the last one is reported.
+    At most one of the two texts is not empty. An unreadable archive counts as a failure. Of several changes, the
+    last one is reported.
+
+    Only an archive in the format of NATS 2.15 is checked, and only until the thread's CPU time passes the
+    ``deadline``. ``max_payload`` is the size of the largest message that the servers accept.
     """
     if saved.archive is None or not saved.archive.path.endswith(ENTRIES):
         return "", ""
     if thread_time() > deadline:
         return "", ""
+    # a stream that was saved message by message is from a server before 2.15, so the restore publishes each message
     is_replayed = saved.method == "messages"
-    # a server before 2.15 cannot load such an archive, so the restore publishes (replays) each message
     replay_config = saved.config if is_replayed else {}
     warning = ""
     with suppress(OSError, ValueError, KeyError), backup.open(saved.archive) as file:
@@ -66,6 +69,7 @@ def obstacle(backup: Backup, saved: SavedStream, max_payload: float, deadline: f
             if thread_time() > deadline:
                 break
         return "", warning
+    # this is reached only after a suppressed error
     return f"its archive cannot be read. Run {doctor_command('backup verify --restore-test')}", ""
 
 
@@ -111,11 +115,14 @@ def add_restore_warnings(backup: Backup, earlier: list[Backup], room: Room) -> M
 
 
 def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[SavedStream, str, bool]]:
-    """Yield each stream in the format of NATS 2.15, its problem in a restore if any, and whether to test that restore.
+    """Read the archives of a new backup that have the format of NATS 2.15, to find problems in a later restore.
 
-    Reading is slow, so it gets a twentieth of the time that the backup took. A suspect stream has no such limit:
-    ``max_payload`` is lower than in an ``earlier`` backup, one of those warned of the stream, or it was saved message
-    by message. A stream needs the test if it can have an oversized message, and the time has run out.
+    Yield three values for each stream: its manifest entry; its problem, or an empty text; and whether the operator
+    should test its restore, because it can have an oversized message and the time for reading has run out.
+
+    Reading is slow, so all streams share a twentieth of the time that the backup took. A suspect stream has no time
+    limit. A stream is suspect if ``max_payload`` is lower than in an ``earlier`` backup, if one of those warned of
+    it, or if it was saved message by message.
     """
     manifest = backup.manifest
     max_payload = manifest.limits.get("max_payload", math.inf)
@@ -132,7 +139,8 @@ def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[Sav
     for saved in streams:
         is_suspect = was_limit_lowered or saved.key in warned_before or saved.method == "messages"
         deadline = math.inf if is_suspect else shared_deadline
-        refusal, warning = obstacle(backup, saved, _payload_limit(backup, saved, max_payload), deadline)
+        payload_limit = _payload_limit(backup, saved, max_payload)
+        refusal, warning = obstacle(backup, saved, payload_limit, deadline)
         can_have_oversized_message = bool(saved.config.get("sources")) and saved.bytes > max_payload
         needs_restore_test = can_have_oversized_message and thread_time() > deadline
         yield saved, refusal or warning, needs_restore_test
@@ -147,9 +155,10 @@ def _payload_limit(backup: Backup, saved: SavedStream, server_limit: float) -> f
 
 
 def _streams_over_account_limits(backup: Backup, room: Room) -> Iterator[tuple[Key, str]]:
-    """Yield the streams whose account would refuse their restore, with the reason.
+    """Yield each saved stream that its account's limits would keep from being restored, with the reason.
 
-    That is possible because the limits of an account can be lowered below its usage.
+    That is possible because the limits of an account can be lowered below its usage. ``room`` has the limits and the
+    usage of servers and accounts. A stream is yielded twice if both a consumer and the stream itself exceed a limit.
     """
     live_streams_by_account = by_key((stream.account, stream) for stream in room.streams.values())
     # with unlimited servers, any refusal comes from the account
@@ -158,7 +167,8 @@ def _streams_over_account_limits(backup: Backup, room: Room) -> Iterator[tuple[K
         for node in room.nodes
     ]
     for saved in backup.manifest.streams:
-        if not saved.archive or saved.account not in room.accounts:
+        can_be_checked = saved.archive and saved.account in room.accounts
+        if not can_be_checked:
             continue
         account = room.accounts[saved.account]
         replicas = saved_replicas(saved)
@@ -194,16 +204,18 @@ def _has_known_limits(account: AccountRoom, replicas: int) -> bool:
 
 
 def _capacity_refusal(backup: Backup, saved: SavedStream, replicas: int, room: Room) -> str:
-    """Return why a stream or its unpacked tar file does not fit into ``room``; empty if it fits or is unreadable.
+    """Return why a saved stream does not fit into its account's limits; empty if it fits, or its archive is unreadable.
 
-    ``room`` has the limits and the usage of the stream's account.
+    ``room`` has the limits and the usage of that account. The stream itself must fit. So must its unpacked tar file,
+    if it has one, because a server counts that against the limits while it loads the stream.
     """
     # only the limits matter here, not the placement
     unplaced_config = {**saved.config, "placement": None}
     archive = saved.files[-1]
     with suppress(OSError, ValueError), backup.open(archive) as file:
         unpacked_bytes = 0 if archive.path.endswith(ENTRIES) else Archive(file).size
-        fit = fit_streams(room, [replace(saved, config=unplaced_config)])[saved.key]
+        fits = fit_streams(room, [replace(saved, config=unplaced_config)])
+        fit = fits[saved.key]
         if not fit.replicas:
             return fit.reason
         if not unpacked_bytes:

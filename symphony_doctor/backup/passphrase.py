@@ -27,9 +27,11 @@ def visible_passphrase(text: str) -> str:
 
 
 def earlier_spellings(text: str) -> list[str]:
-    """Return the passphrases to try for a backup up to 0.3.0, which used the invisible characters of its file too.
+    """Return the variants of a passphrase with which to try to decrypt a backup of version 0.3.0 or earlier.
 
-    Each try takes a second or two, so these are only the usual traces of editors.
+    Those versions used the passphrase file as it was, with any invisible characters. Each try takes a second or two,
+    so the variants have only what editors usually add or change: a byte order mark, a space, a tab, decomposed
+    accents.
     """
     visible = visible_passphrase(text)
     spellings = (

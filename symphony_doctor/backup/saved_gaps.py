@@ -81,7 +81,11 @@ def _gap_in_archive(backup: Backup, saved: SavedStream) -> str:
 
 
 def _gap_in_keys(backup: Backup, saved: SavedStream, archive: Archive) -> str:
-    """Describe the objects that lack chunks in a bucket's archive, or else its missing keys; empty if none."""
+    """Describe the data that a bucket's archive lacks; empty if it lacks none.
+
+    Objects with fewer chunks than their description names are reported first. If there are none, the number of keys
+    in the archive is compared with the number that the server had counted.
+    """
     messages_per_subject = Counter[bytes]()
     chunks_by_object: dict[bytes, Chunks] = {}
     for message in archive.messages():

@@ -29,7 +29,11 @@ class _ConsumerProgress(NamedTuple):
 
 
 def has_expired(saved: SavedStream, backup: Backup, now: datetime) -> bool:
-    """Tell whether any saved message is older than ``max_age``, or in a small stream than its TTL."""
+    """Tell whether any message of a saved stream has expired by ``now``; false if the backup's files cannot be read.
+
+    A small stream that allows a TTL for each message is read completely. For any other stream, only the time of the
+    first message is compared with ``max_age``.
+    """
     with suppress(OSError, ValueError, KeyError, TypeError):
         checks_ttls = saved.config.get("allow_msg_ttl") and saved.bytes <= _SMALL_STREAM_BYTES
         if saved.archive and checks_ttls:
@@ -45,11 +49,14 @@ def has_expired(saved: SavedStream, backup: Backup, now: datetime) -> bool:
 
 
 async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInfo) -> tuple[int, list[str]]:
-    """Raise ``RequestFailed`` unless a ``loaded`` stream, which can have another name, has the saved messages.
+    """Raise ``RequestFailed`` unless a stream that a server has just ``loaded`` from a backup has the saved messages.
 
-    Return the number of messages that will stay in it, and a note if some have expired. Messages that have expired or
-    were consumed may be absent. Surplus ones are an error only if the saved count is exact. A stream without an archive
-    is not checked, nor is a mirror that has already copied newer messages.
+    Messages that have expired or were consumed may be absent. Surplus ones are an error only if the saved count is
+    exact. A stream without an archive is not checked, nor is a mirror that has already copied newer messages. The
+    loaded stream can have another name than the saved one.
+
+    Return the number of messages that will stay in the stream, and a list with a note for the operator if some have
+    expired.
     """
     state = loaded.state
     now = datetime.fromisoformat(loaded.ts) if loaded.ts else datetime.now(UTC)
@@ -67,9 +74,10 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
             archive = Archive(file, saved.first_seq)
             required, expired = await asyncio.to_thread(_count_required_and_expired, saved, archive, state, now)
 
-    is_exact = saved.has_exact_counts and state.last_seq == saved.last_seq and saved.config.get("retention") == "limits"
+    has_limits_retention = saved.config.get("retention") == "limits"
+    is_count_exact = saved.has_exact_counts and state.last_seq == saved.last_seq and has_limits_retention
     has_too_few = state.last_seq < saved.last_seq or state.messages < required
-    has_too_many = is_exact and state.messages > saved.messages
+    has_too_many = is_count_exact and state.messages > saved.messages
     if has_too_few or has_too_many:
         raise RequestFailed(
             f"the server has loaded {state.messages:,} messages up to sequence {state.last_seq:,}; "
@@ -83,10 +91,11 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
 
 
 def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: State, now: datetime) -> tuple[int, int]:
-    """Return how many messages of an archive the ``loaded`` stream must have, and how many have expired.
+    """Read an archive, and return how many of its messages the ``loaded`` stream must have, and how many have expired.
 
-    Expired and consumed messages are not required. If the saved counts are not exact, neither are those that a limit
-    or a rollup removes.
+    A server drops expired and consumed messages when it loads a stream, so these are not required. If clients wrote
+    during the backup, the saved counts are not exact. The archive can then also have messages that ``max_bytes``, a
+    rollup or ``max_msgs_per_subject`` removes, so only the surviving ones are counted.
     """
     # NATS 2.15 applies a TTL even if the stream allows none
     config = {**saved.config, "allow_msg_ttl": True}
@@ -97,7 +106,7 @@ def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: St
     expired = 0
     consumed = 0
     # how many messages of each subject survive the loading; only used if the saved counts are not exact
-    kept_by_subject = Counter[bytes]()
+    survivors_by_subject = Counter[bytes]()
     for message in archive.messages():
         if message.is_expired(config, now):
             expired += 1
@@ -108,13 +117,13 @@ def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: St
             consumed += 1
         elif message.sequence < loaded.first_seq and _would_overflow(loaded, message, config.get("max_bytes", 0)):
             # messages that arrived during the backup displace this one and all before it
-            kept_by_subject.clear()
+            survivors_by_subject.clear()
         else:
             # a rollup removes the earlier messages of the whole stream ("all"), or else those of its subject
             rollup = message.header(b"Nats-Rollup").lower()
             if rollup == b"all":
-                kept_by_subject.clear()
-            kept_by_subject[message.name] = 1 if rollup else kept_by_subject[message.name] + 1
+                survivors_by_subject.clear()
+            survivors_by_subject[message.name] = 1 if rollup else survivors_by_subject[message.name] + 1
 
     max_per_subject = config.get("max_msgs_per_subject", 0)
     if max_per_subject <= 0:
@@ -122,7 +131,7 @@ def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: St
     if saved.has_exact_counts:
         required = saved.messages - expired - consumed
     else:
-        required = sum(min(max_per_subject, count) for count in kept_by_subject.values())
+        required = sum(min(max_per_subject, count) for count in survivors_by_subject.values())
     return max(0, min(required, saved.messages)), expired
 
 

@@ -126,7 +126,8 @@ async def _save_once(
     draft = await _write_draft(client, before, root / relative / "stream.part", advance, **options)
     after = await read_stream(client, before.info.name)
     # the last sequence of one and the same stream never goes down
-    if min(draft.head.state["last_seq"], after.info.state.last_seq) < before.info.state.last_seq:
+    lowest_later_sequence = min(draft.head.state["last_seq"], after.info.state.last_seq)
+    if lowest_later_sequence < before.info.state.last_seq:
         raise RequestFailed(RECREATED)
     await complete(client, draft, before.info, after.info, advance)
     digest = draft.digest or await asyncio.to_thread(_digest_of, draft.path)
@@ -148,9 +149,12 @@ async def _save_once(
 
 
 async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advance: Advance, **options: bool) -> Draft:
-    """Write the server's snapshot to a file, or a substitute if the server fails.
+    """Write the server's snapshot of a stream to ``path``, and return it as a draft that has yet to be corrected.
 
-    A stream in memory is then read message by message. A busy bucket gets an empty tar file, which ``complete`` fills.
+    Two failures have a substitute. A stream in memory that has no snapshot is read message by message. A bucket
+    whose snapshot was aborted by the writes of clients gets an empty tar file, which the caller fills from the live
+    stream.
+
     ``advance`` gets the number of bytes of each write, and ``options`` are for the snapshot request.
     """
     info = stream.info
@@ -161,6 +165,7 @@ async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advanc
         except RequestFailed as error:
             file.seek(0)
             file.truncate(0)
+            # a server before NATS 2.15 cannot make a snapshot of a stream in memory
             if error.code == Code.SNAPSHOT_FAILED and info.config.get("storage") == "memory":
                 await _write_messages(client, stream, file, advance)
                 return Draft(path, _head_of(info), ENTRIES, method="messages")
@@ -173,7 +178,10 @@ async def _write_draft(client: JetStream, stream: LiveStream, path: Path, advanc
 async def _receive_snapshot(
     client: JetStream, stream: LiveStream, file: BinaryIO, advance: Advance, **options: bool
 ) -> tuple[Head, str, str]:
-    """Write the server's snapshot to a file. Return configuration and state, the file name for its format, and SHA-256.
+    """Write the server's snapshot of a stream to ``file``. Raises ``RequestFailed`` if the snapshot is not complete.
+
+    Return three values: the stream's configuration and state as the server has sent them, the file name that belongs
+    to the archive's format, and the file's SHA-256.
 
     ``advance`` gets the size of each chunk, and ``options`` are for the snapshot request. With ``no_consumers``, the
     server omits the consumers, and those of ``stream`` are inserted instead.
@@ -208,24 +216,29 @@ async def _receive_snapshot(
             await pending_write
     hash_and_write(batch)
     file.seek(0)
-    kind = stream_archive.name_of(file.read(64))
+    first_bytes = file.read(64)
+    kind = stream_archive.name_of(first_bytes)
     if flaw := stream_archive.flaw_of(file, kind):
         raise RequestFailed(f"the server's snapshot is not complete: {flaw}", Code.SNAPSHOT_ABORTED)
     return head, kind, digest.hexdigest()
 
 
 async def _start_with_consumers(chunks: AsyncIterator[bytes], stream: LiveStream) -> bytes:
-    """Read the start of an archive that has no consumers, and return it with the stream's consumers inserted.
+    """Read the start of a snapshot that was requested without consumers, and return it with the consumers inserted.
 
-    They must precede the messages, because an interest stream drops each message that has no consumer.
+    An archive is S2-compressed, and has the stream's state, then the consumers, then the messages. The consumers
+    must precede the messages, because an interest stream drops each message that has no consumer. So the first S2
+    chunk is unpacked, extended and packed again. The caller appends the remaining ``chunks`` as they are.
     """
     first_chunk, later_bytes = await _read_first_s2_chunk(chunks)
     try:
         file = BytesIO(first_chunk)
+        # the first entry of an archive is the state of the stream
         state_entry = next(stream_archive.Archive(file).entries())
         # the file has only one chunk, so its tail is all of its content
         _, uncompressed = stream_archive.tail_of(file, 1)
-        after_state = uncompressed[len(MAGIC + state_entry.encode()) :]
+        state_end = len(MAGIC + state_entry.encode())
+        after_state = uncompressed[state_end:]
     except S2Error as error:
         raise RequestFailed(f"the server has aborted the snapshot, and the next one is not valid: {error}") from None
     consumers = (*stream.consumers, *stream.ephemeral, *_stand_in_consumers(stream))

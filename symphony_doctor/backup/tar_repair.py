@@ -28,10 +28,11 @@ def skipped_blocks(archive: Archive, last: int) -> list[IndexedBlock]:
 async def repair_tar(
     client: JetStream, stream: str, archive: Archive, last: int, write: Callable[[bytes], object]
 ) -> None:
-    """Write a tar file with exactly those messages up to ``last`` that the stream had at the end of its snapshot.
+    """Write a corrected copy of ``archive``, a snapshot in the tar format that a server has made of a stream in use.
 
-    The blocks that the snapshot has skipped are read from the live stream. Raises ``RequestFailed`` and ``S2Error``.
-    ``archive`` is the snapshot, ``last`` is a sequence, and ``write`` gets the bytes of the new file.
+    Such a snapshot can lack whole blocks, which are read from the live stream, and can have deleted messages, which
+    are left out. The copy has exactly the messages up to the sequence ``last`` that the stream had at the end of the
+    snapshot. ``write`` gets its bytes. Raises ``RequestFailed`` and ``S2Error``.
     """
     blocks = await asyncio.to_thread(_indexed_blocks, archive, last)
     writer = await asyncio.to_thread(TarWriter, archive, write, stream)

@@ -1,4 +1,4 @@
-"""Reads stream directories from the nodes, and writes the most complete copy of each stream as a snapshot."""
+"""Reading stream directories from the nodes, and writing the most complete replica of each stream as a snapshot."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ _NO_KEY: Final = (
 
 
 class Place(Struct, frozen=True, eq=False):
-    """Some streams in a restore point or in a store. Those of a store that ``is_in_use`` only serve a rehearsal."""
+    """Some streams in a restore point or in a store. Those of a store that ``is_in_use`` only serve a dry run."""
 
     shell: NodeShell
     path: str
@@ -66,7 +66,12 @@ class Export(Struct):
 
 
 async def export_streams(places: Sequence[Place], folder: Path) -> Export:
-    """Write a snapshot of each stream to a folder. Nothing changes on the nodes. Raises ``NotDoneError``."""
+    """Download the streams in the ``places`` from their nodes, and write one snapshot of each stream to ``folder``.
+
+    If several nodes have a stream, the snapshot is of the most complete replica. The result also names the streams
+    that cannot be read, and the replicas that have further messages. Nothing changes on the nodes. Raises
+    ``NotDoneError``.
+    """
     export = Export()
     store_keys = {place: await read_store_keys(place.shell) for place in places}
     keys = sorted(set(chain.from_iterable(place.streams for place in places)))
@@ -88,15 +93,21 @@ async def export_streams(places: Sequence[Place], folder: Path) -> Export:
 async def _download_batch(
     stack: ExitStack, places: Sequence[Place], batch: Sequence[Key], folder: Path
 ) -> dict[Key, dict[Place, Files]]:
-    """Fetch all copies of some streams into temporary files, which last as long as ``stack``."""
+    """Download every replica of the streams in ``batch``, and return their files by stream and then by place.
+
+    A place is a restore point or a store on one node. Each sends one tar file, which is stored as a temporary file in
+    ``folder`` and lasts as long as ``stack``. Raises ``NotDoneError`` before any download if the disk is too small.
+    """
     streams_by_place = {}
-    size = 0
+    download_bytes = 0
     for place in places:
-        if streams := [KeptStream(*key) for key in batch if key in place.streams]:
+        streams = [KeptStream(*key) for key in batch if key in place.streams]
+        if streams:
             streams_by_place[place] = streams
-            size += await size_of(place.shell, *(f"{place.path}/{stream.directory}" for stream in streams))
-    # at most, each copy becomes a snapshot
-    needed = 2 * size
+            directories = [f"{place.path}/{stream.directory}" for stream in streams]
+            download_bytes += await size_of(place.shell, *directories)
+    # the snapshots that are made of the downloads take at most as much space again
+    needed = 2 * download_bytes
     if needed > usable_space(folder):
         raise NotDoneError(f"the streams need {size_words(needed)} in {folder}. Use --journal DIR on another disk")
 
@@ -111,14 +122,20 @@ async def _download_batch(
 
 
 def _files_in(file: IO[bytes]) -> Mapping[str, Files]:
-    """Return the files in a tar file, by the directory of their stream. Nothing is unpacked."""
+    """Return a reading function for each file in a tar file, by its stream's directory and its path in that directory.
+
+    Nothing is unpacked until such a function is called.
+    """
     file.seek(0)
     archive = tarfile.TarFile(fileobj=file)
     files: dict[str, dict[str, Callable[[], bytes]]] = defaultdict(dict)
     for member in archive:
         if member.isfile() or member.islnk():
             parts = member.name.removeprefix("./").split("/")
-            files["/".join(parts[:3])]["/".join(parts[3:])] = partial(_content, archive, member)
+            # a stream's directory is ACCOUNT/streams/NAME
+            stream_directory = "/".join(parts[:3])
+            path_in_stream = "/".join(parts[3:])
+            files[stream_directory][path_in_stream] = partial(_content, archive, member)
     return files
 
 
@@ -130,85 +147,111 @@ def _content(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
 def _export_stream(
     key: Key, files: Mapping[Place, Files], store_keys: Mapping[Place, Sequence[str]], folder: Path, export: Export
 ) -> None:
-    """Write the snapshot of one stream, and add the result to ``export``."""
-    copies = {}
+    """Write a snapshot of the most complete replica of one stream to ``folder``, and record the result in ``export``.
+
+    ``files`` has the stream's files from each place, which is a restore point or a store on one node. ``store_keys``
+    has the keys that decrypt them. The stream is recorded as unreadable if no replica is valid, or if any replica
+    cannot be decrypted.
+    """
+    replicas = {}
     damage = ""
     for place, place_files in files.items():
         try:
-            copies[place] = StreamFiles(key, place_files, store_keys[place])
+            replicas[place] = StreamFiles(key, place_files, store_keys[place])
         except DecryptionError:
-            # with its key, this copy can be the best one
+            # with its key, this replica can turn out to be the most complete one
             export.unreadable[key] = f"on {place.shell.name}, {_NO_KEY}"
             return
         except ValueError as error:
             damage = f"its files on {place.shell.name} are not valid: {error}"
-    if not copies:
+    if not replicas:
         export.unreadable[key] = damage
         return
-    best = _best_copy(list(copies.values()))
-    covered = {place: copy for place, copy in copies.items() if copy is best or best.covers(copy)}
+
+    best = _most_complete(list(replicas.values()))
+    # a replica is covered if it has no message that would be lost with it; any other one is a second copy
+    covered = {place: replica for place, replica in replicas.items() if replica is best or best.covers(replica)}
     export.second_copies += [(place, key) for place in files if place not in covered]
-    export.complete_copies[key] = sum(copy.sequences == best.sequences for copy in covered.values())
-    export.streams[key] = _write_snapshot(best, _consumer_sources(covered.values()), folder, str(len(export.streams)))
+    export.complete_copies[key] = sum(replica.sequences == best.sequences for replica in covered.values())
+    consumer_sources = _consumer_sources(covered.values())
+    # the subfolders of the snapshots are numbered
+    subfolder = str(len(export.streams))
+    export.streams[key] = _write_snapshot(best, consumer_sources, folder, subfolder)
 
 
-def _best_copy(copies: Sequence[StreamFiles]) -> StreamFiles:
-    """Return the most complete copy. Among equally complete ones, the majority outvotes a damaged record."""
-    return max(
-        copies, key=lambda copy: (copy.last_sequence, len(copy.sequences), sum(map(copy.has_records_of, copies)))
-    )
+def _most_complete(replicas: Sequence[StreamFiles]) -> StreamFiles:
+    """Return the replica with the highest last sequence, and among those the one with the most messages.
+
+    If several remain, the one wins whose records most replicas share, so that a damaged record is not chosen.
+    """
+
+    def rank(replica: StreamFiles) -> tuple[int, int, int]:
+        equal_replica_count = sum(map(replica.has_records_of, replicas))
+        return replica.last_sequence, len(replica.sequences), equal_replica_count
+
+    return max(replicas, key=rank)
 
 
-def _consumer_sources(copies: Iterable[StreamFiles]) -> dict[str, StreamFiles]:
-    """Return the copy with the most advanced state of each consumer. A consumer need not be on every replica."""
+def _consumer_sources(replicas: Iterable[StreamFiles]) -> dict[str, StreamFiles]:
+    """Return the replica with the most advanced state of each consumer, by the consumer's name.
+
+    A consumer need not be on every replica of its stream.
+    """
     sources = {}
     best_progress: dict[str, tuple[int, ...]] = {}
-    for copy in copies:
-        for name, consumer in copy.consumers.items():
+    for replica in replicas:
+        for name, consumer in replica.consumers.items():
             progress = (consumer.acknowledged, consumer.delivered, -consumer.pending)
             if progress > best_progress.get(name, ()):
                 best_progress[name] = progress
-                sources[name] = copy
+                sources[name] = replica
     return sources
 
 
-def _write_snapshot(copy: StreamFiles, consumers: Mapping[str, StreamFiles], root: Path, folder: str) -> SavedStream:
-    """Write the messages of a copy, with each consumer from its own copy, in the layout of ``nats backup``."""
-    consumer_files = (source.consumer_files(name) for name, source in consumers.items())
+def _write_snapshot(
+    replica: StreamFiles, replica_by_consumer: Mapping[str, StreamFiles], root: Path, folder: str
+) -> SavedStream:
+    """Write a replica's messages as a snapshot to ``root / folder``, and return the stream's entry for a manifest.
+
+    The layout is that of ``nats backup``: a tar file, and backup.json with the configuration and the state. The
+    files of each consumer are taken from the replica that ``replica_by_consumer`` names for it.
+    """
+    consumer_files = (source.consumer_files(name) for name, source in replica_by_consumer.items())
     digest = hashlib.sha256()
     with create(root / folder / TAR) as file:
-        for part in tar_of(chain(copy.message_files(), *consumer_files)):
+        for part in tar_of(chain(replica.message_files(), *consumer_files)):
             digest.update(part)
             file.write(part)
         size = file.tell()
 
-    messages = len(copy.sequences)
+    messages = len(replica.sequences)
     # after a crash, the files do not show the messages that this limit has removed
-    if copy.config.get("max_msgs", 0) > 0:
-        messages = min(messages, copy.config["max_msgs"])
-    first_time, last_time = (datetime.fromtimestamp(seconds, UTC) for seconds in copy.times)
+    if replica.config.get("max_msgs", 0) > 0:
+        messages = min(messages, replica.config["max_msgs"])
+    first_time, last_time = (datetime.fromtimestamp(seconds, UTC) for seconds in replica.times)
     state = {
         "messages": messages,
-        "bytes": copy.size,
-        "first_seq": copy.first_sequence,
+        "bytes": replica.size,
+        "first_seq": replica.first_sequence,
         "first_ts": first_time.isoformat(),
-        "last_seq": copy.last_sequence,
+        "last_seq": replica.last_sequence,
         "last_ts": last_time.isoformat(),
-        "consumer_count": len(consumers),
+        "consumer_count": len(replica_by_consumer),
     }
+    meta_content = json.dumps({"config": replica.config, "state": state}).encode()
     return SavedStream(
-        account=copy.account,
-        name=copy.name,
-        config=copy.config,
+        account=replica.account,
+        name=replica.name,
+        config=replica.config,
         messages=messages,
-        bytes=copy.size,
-        first_seq=copy.first_sequence,
-        last_seq=copy.last_sequence,
-        # a mirror with only earlier messages needs no rebuild
+        bytes=replica.size,
+        first_seq=replica.first_sequence,
+        last_seq=replica.last_sequence,
+        # the snapshot counts as saved just after its last message, so a mirror with only earlier ones needs no rebuild
         saved_at=last_time + timedelta(milliseconds=1),
-        created=copy.created,
-        consumers=tuple(source.consumers[name] for name, source in consumers.items()),
-        meta=write_file(root, f"{folder}/{META}", json.dumps({"config": copy.config, "state": state}).encode()),
+        created=replica.created,
+        consumers=tuple(source.consumers[name] for name, source in replica_by_consumer.items()),
+        meta=write_file(root, f"{folder}/{META}", meta_content),
         archive=SavedFile(f"{folder}/{TAR}", size, digest.hexdigest()),
         check="blocks",
     )

@@ -1,4 +1,4 @@
-"""Whether a stream of the cluster already has the data of a kept copy, so that it need not be replaced."""
+"""Whether a live stream already has the data of its copy in a restore point, so that it need not be replaced."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _MESSAGES_AT_ONCE: Final = 64
 
 
 def has_reached(live: StreamRecord, saved: SavedStream) -> bool:
-    """Tell whether all replicas of a stream have the last kept sequence, and its consumers their kept positions."""
+    """Tell whether all replicas of a live stream have the last saved sequence, and its consumers their positions."""
     if live.leader not in live.copies or min(live.copies.values()) < saved.last_seq:
         return False
     acknowledged = {consumer.name: consumer.acknowledged for consumer in live.consumers}
@@ -25,12 +25,12 @@ def has_reached(live: StreamRecord, saved: SavedStream) -> bool:
 
 
 async def has_messages(client: JetStream, backup: Backup, saved: SavedStream) -> bool:
-    """Tell whether the leader returns each kept message unchanged. Raises ``RequestFailed`` and ``S2Error``."""
+    """Tell whether the live stream has every saved message, unchanged. Raises ``RequestFailed`` and ``S2Error``."""
     if saved.archive is None:
         return False
 
-    async def is_present(kept: ArchiveEntry) -> bool:
-        return await next_message(client, saved.name, kept.sequence) == kept
+    async def is_present(message: ArchiveEntry) -> bool:
+        return await next_message(client, saved.name, message.sequence) == message
 
     with backup.open(saved.archive) as file:
         messages = Archive(file, saved.first_seq).messages()

@@ -1,4 +1,4 @@
-"""One node's copy of a stream, read from the files of its directory."""
+"""One node's replica of a stream, read from the files of its directory."""
 
 from __future__ import annotations
 
@@ -33,23 +33,30 @@ _CONSUMER_STATE_HEAD: Final = b"\x16\x02"
 
 
 class StreamFiles:
-    """The configuration, the messages and the lasting consumers in the directory of a stream."""
+    """One replica of a stream: the configuration, the messages and the long-lived consumers in its directory."""
 
     def __init__(self, key: Key, files: Files, store_keys: Sequence[str] = ()) -> None:
-        """Read all files once. ``store_keys`` decrypt them. Raises ``ValueError`` if they are not usable."""
+        """Read the configuration, the consumers and the list of messages from the ``files`` of a stream's directory.
+
+        ``key`` is the stream's account and name, and ``store_keys`` decrypt the files. Ephemeral consumers are left
+        out. Of each message, only the sequence and two checksums stay in memory. Raises ``ValueError`` if the files
+        are not usable.
+        """
         self.account, self.name = key
         self._files = files
         self._store_keys = store_keys
-        self.config = msgspec.json.decode(self._unsealed("", "meta.inf", self.name), type=dict[str, Any])
+        meta = self._unsealed("", "meta.inf", self.name)
+        self.config = msgspec.json.decode(meta, type=dict[str, Any])
         self.created = str(self.config.pop("Created", ""))
         if self.config.get("name") != self.name:
             raise ValueError("meta.inf belongs to another stream")
 
         self.consumers: dict[str, SavedConsumer] = {}
-        for match in filter(None, map(_CONSUMER.fullmatch, files)):
-            consumer = self._read_consumer(match[1])
-            is_named = not consumer.config.get("durable_name") and is_lasting(consumer.config)
-            if is_durable(consumer.config) or is_named:
+        consumer_names = [match[1] for match in map(_CONSUMER.fullmatch, files) if match]
+        for consumer_name in consumer_names:
+            consumer = self._read_consumer(consumer_name)
+            is_long_lived = not consumer.config.get("durable_name") and is_lasting(consumer.config)
+            if is_durable(consumer.config) or is_long_lived:
                 self.consumers[consumer.name] = consumer
 
         self.sequences = array("Q")
@@ -59,8 +66,10 @@ class StreamFiles:
         """the times of the first and the last message, in Unix seconds"""
         self.size = 0
         self._record_digests = array("I")
+        """the CRC-32 of each message's record, in the order of ``sequences``; ``_subject_digests`` is of its subject"""
         self._subject_digests = array("I")
         self._tombstones: set[int] = set()
+        """the sequences that the blocks mark as deleted"""
         self._block_numbers = sorted(int(match[1]) for match in map(_BLOCK.fullmatch, files) if match)
         self._read_messages()
 
@@ -74,20 +83,27 @@ class StreamFiles:
         return self._record_digests == other._record_digests
 
     def covers(self, other: StreamFiles) -> bool:
-        """Tell whether this copy has each message of another one, or is a later replica that has removed it."""
+        """Tell whether nothing is lost if this copy of a stream is restored instead of the ``other`` one.
+
+        Each message of the other copy must be here with the same content. If both are replicas of one replicated
+        stream, a message may also be absent because this replica is further: a newer value has overwritten it, or a
+        deletion, an acknowledgement or a limit has removed it.
+        """
         are_replicas = min(self.config.get("num_replicas", 1), other.config.get("num_replicas", 1)) > 1
-        last_by_subject = {}
-        if self.config.get("max_msgs_per_subject", 0) > 0 or self.config.get("allow_rollup_hdrs"):
-            last_by_subject = dict(zip(self._subject_digests, self.sequences, strict=True))
-        messages = zip(other.sequences, other._record_digests, other._subject_digests, strict=True)
-        for sequence, record, subject in messages:
+        can_overwrite = self.config.get("max_msgs_per_subject", 0) > 0 or self.config.get("allow_rollup_hdrs")
+        last_sequence_by_subject = {}
+        if can_overwrite:
+            last_sequence_by_subject = dict(zip(self._subject_digests, self.sequences, strict=True))
+        other_messages = zip(other.sequences, other._record_digests, other._subject_digests, strict=True)
+        for sequence, record_digest, subject_digest in other_messages:
             position = bisect_left(self.sequences, sequence)
-            if position < len(self.sequences) and self.sequences[position] == sequence:
-                if self._record_digests[position] != record:
-                    return False
-                continue
-            is_overwritten = last_by_subject.get(subject, 0) > sequence
-            if not (are_replicas and (is_overwritten or self._has_removed(sequence))):
+            is_present = position < len(self.sequences) and self.sequences[position] == sequence
+            if is_present:
+                is_covered = self._record_digests[position] == record_digest
+            else:
+                is_overwritten = last_sequence_by_subject.get(subject_digest, 0) > sequence
+                is_covered = are_replicas and (is_overwritten or self._has_removed(sequence))
+            if not is_covered:
                 return False
         return True
 
@@ -115,6 +131,7 @@ class StreamFiles:
             yield f"{folder}o.dat", state
 
     def _read_consumer(self, name: str) -> SavedConsumer:
+        """Read a consumer's configuration and position. Raises ``ValueError`` if its files are damaged."""
         files = dict(self.consumer_files(name))
         config = msgspec.json.decode(files[f"obs/{name}/meta.inf"], type=dict[str, Any])
         created = str(config.pop("Created", ""))
@@ -126,34 +143,46 @@ class StreamFiles:
         return SavedConsumer(name, config, acknowledged, delivered, created, pending, deliveries)
 
     def _read_messages(self) -> None:
-        """Note the messages that are not deleted. The last block comes first, as a tombstone follows its message."""
+        """Read all blocks, and record the stream's last sequence and each message that is not deleted.
+
+        A message is deleted if the index says so, or if a block has a tombstone for it. A tombstone follows its
+        message, so the blocks are read backwards. Raises ``ValueError`` if a block is damaged.
+        """
         index = block_index.parse(self._index())
         self.last_sequence = index.last if index else 0
         for number in reversed(self._block_numbers):
             block = MessageBlock(self._block(number), self.name, number, None)
-            # a server that is killed can leave half a record, which it has not acknowledged
-            harmless = {DamageKind.CUT_OFF} if number == self._block_numbers[-1] else set()
-            if any(damage.kind not in harmless for damage in block.damage):
+            # a server that is killed can leave half a record in its last block, which it has not acknowledged
+            is_last_block = number == self._block_numbers[-1]
+            harmless_damage = {DamageKind.CUT_OFF} if is_last_block else set()
+            if any(damage.kind not in harmless_damage for damage in block.damage):
                 raise ValueError(f"msgs/{number}.blk is damaged")
             self._tombstones.update(block.deleted)
-            self.last_sequence = max((self.last_sequence, *block.sequences[-1:], *block.deleted))
+            # deleted messages have used up their sequences too
+            last_in_block = max((*block.sequences[-1:], *block.deleted), default=0)
+            self.last_sequence = max(self.last_sequence, last_in_block)
             for position in reversed(range(len(block.sequences))):
                 sequence = block.sequences[position]
-                if sequence not in self._tombstones and not (index and index.is_deleted(sequence)):
+                is_deleted = sequence in self._tombstones or (index and index.is_deleted(sequence))
+                if not is_deleted:
                     self._note_message(block, position)
+        # the messages were recorded from the last to the first
         for values in (self.sequences, self._record_digests, self._subject_digests):
             values.reverse()
 
     def _note_message(self, block: MessageBlock, position: int) -> None:
+        """Record a message of a block. The calls must go from the last message of the stream to the first."""
         record = block.record(position)
         written_at = block.time(position)
         self.sequences.append(block.sequences[position])
         self._record_digests.append(zlib.crc32(record))
         self._subject_digests.append(zlib.crc32(block.subject(position)))
         self.size += len(record) + CHECKSUM
-        self.times = (written_at, self.times[1] or written_at)
+        _, last_time = self.times
+        self.times = (written_at, last_time or written_at)
 
     def _block(self, number: int) -> bytes:
+        """Return the decrypted content of a message block."""
         content = self._read(f"msgs/{number}.blk")
         key = self._key(f"msgs/{number}.key", f"{self.name}:{number}")
         return key.decrypt_block(content) if key else content
@@ -170,6 +199,7 @@ class StreamFiles:
         return b""
 
     def _unsealed(self, folder: str, file: str, context: str) -> bytes:
+        """Return the decrypted content of a metadata file. A server derives its key from the name ``context``."""
         content = self._read(folder + file)
         key = self._key(f"{folder}meta.key", context)
         return key.unseal(content) if key and content else content
@@ -182,7 +212,12 @@ class StreamFiles:
 
 
 def _consumer_state(content: bytes | None) -> list[int]:
-    """Return the first five numbers of o.dat (store.go, ``encodeConsumerState``). Without a delivery it is absent."""
+    """Return the first five numbers of a consumer's o.dat (store.go, ``encodeConsumerState``).
+
+    They are the consumer sequence and the stream sequence of the acknowledgement floor, the same two of the last
+    delivery, and the number of pending messages. All are 0 if ``content`` is ``None``, as the file is absent before
+    a delivery.
+    """
     if content is None:
         return [0] * 5
     if not content.startswith(_CONSUMER_STATE_HEAD):
@@ -196,6 +231,7 @@ def _consumer_state(content: bytes | None) -> list[int]:
 
 
 def _with_checksum(folder: str, meta: bytes, owner: str) -> Iterator[tuple[str, bytes]]:
+    """Yield path and content of a meta.inf, and of its meta.sum. ``owner`` names the stream or the consumer."""
     yield f"{folder}meta.inf", meta
     yield f"{folder}meta.sum", _checksum(owner, meta).hex().encode()
 

@@ -140,10 +140,10 @@ class Comparison:
         self.matched = len(self.keys)
 
     def _saved_keys(self, archive: Archive) -> list[Key]:
-        """Return the matching keys that have a value in the archive, sorted by sequence.
+        """Return the keys or objects in a bucket's archive that match the patterns and have a value, by sequence.
 
-        Also collect the chunks of all objects in ``chunks``, and set ``deleted_at`` to the last delete marker's
-        sequence.
+        Two attributes are set on the way. ``chunks`` gets the chunks of all objects, and ``deleted_at`` gets the
+        sequence of the last delete marker of a matching key.
         """
         bucket = self.bucket
         chunk_prefix = bucket.prefix("C")

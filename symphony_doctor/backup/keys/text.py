@@ -47,7 +47,10 @@ def _planned_action(comparison: Comparison, key: Key) -> str:
 
 
 def plan_lines(backup: Backup, buckets: Sequence[Comparison], *, is_diff: bool) -> Iterator[str]:
-    """Yield the plan of a restore of keys, or with ``is_diff`` every key that differs."""
+    """Yield the plan of a restore of single keys: what happens to the keys of each bucket, and then general notes.
+
+    With ``is_diff``, every key that differs from the backup is listed with its state instead.
+    """
     yield f"Backup {backup.folder}, started {backup.manifest.started_at:%Y-%m-%d %H:%M} UTC"
     unchanged_count = 0
     pending: list[Key] = []

@@ -72,6 +72,7 @@ def require_room(info: StreamInfo, writes: Iterable[PlannedWrite]) -> None:
     needed_bytes = info.state.bytes
     for write in writes:
         size = write.size + _ADDED_HEADER_BYTES
+        # a write adds a message, unless it replaces the only one that the bucket keeps for its key
         if write.replaced_size is None or keeps_history:
             needed_messages += 1
             needed_bytes += size + _RECORD_OVERHEAD_BYTES + len(write.subject.encode())
@@ -93,16 +94,18 @@ class Writer(LiveBucket, frozen=True):
     """The writes to one bucket."""
 
     async def check(self, comparison: Comparison, keys: Collection[Key]) -> int:
-        """Set the ``error`` of each key that cannot be written, and return the bucket's message limit in bytes.
+        """Check whether saved ``keys`` can be written to the live bucket, and return its largest message size in bytes.
 
-        Raises ``RequestFailed`` if the bucket accepts no single writes, or has no room for the other keys.
+        A key that cannot be written gets the reason in its ``error``. Raises ``RequestFailed`` if the bucket accepts
+        no writes of single keys, or if the remaining keys would exceed its limits and so displace others.
         """
         info = await self.client.stream(self.bucket.stream)
         config = info.config
         size_limits = (self.client.max_payload, config.get("max_msg_size", 0))
         limit: int = min(size for size in size_limits if size > 0)
         subjects = config.get("subjects") or ()
-        if f"{self.bucket.prefix()}>" not in subjects:
+        listens_to_own_keys = f"{self.bucket.prefix()}>" in subjects
+        if not listens_to_own_keys:
             raise RequestFailed("The bucket accepts no writes: it follows another one, or a restore has closed it")
         require_single_writes(config)
         writes = []
@@ -110,9 +113,11 @@ class Writer(LiveBucket, frozen=True):
             # only an object has ``info`` and chunks; each chunk is a pair of sequence and size
             chunks = comparison.chunks.get(key.info.nuid, []) if key.info else []
             # the live value must fit too, because an undo writes it again
-            if max(key.size, key.live_size) + _ADDED_HEADER_BYTES > limit:
+            largest_write = max(key.size, key.live_size) + _ADDED_HEADER_BYTES
+            lacks_chunks = key.info and len(chunks) != (key.info.chunks or 0)
+            if largest_write > limit:
                 key.error = f"With its guard, the old or new value exceeds the message limit of {limit:,} bytes"
-            elif key.info and len(chunks) != (key.info.chunks or 0):
+            elif lacks_chunks:
                 key.error = "The backup lacks a part of its content. Choose another backup with --at"
             if key.error:
                 continue
@@ -128,9 +133,10 @@ class Writer(LiveBucket, frozen=True):
         return limit
 
     async def restore(self, comparison: Comparison, record: StepRecord) -> None:
-        """Save the current values for an undo, then write the pending keys, and note the result in each.
+        """Write the pending keys of a comparison back to the live bucket, and set ``is_restored`` or ``error`` in each.
 
-        ``record`` is this restore's step in the journal. Raises ``RequestFailed`` and ``OSError``.
+        Their current values are first saved to a file, for an undo. ``record`` is this restore's step in the
+        journal. Raises ``RequestFailed`` and ``OSError``.
         """
         step_id = record.template.step
         keys = comparison.pending
@@ -144,9 +150,8 @@ class Writer(LiveBucket, frozen=True):
                 # each batch is checked again, because clients can fill the bucket meanwhile
                 max_message_bytes = await self.check(comparison, batch)
                 writable = [key for key in batch if not key.error]
-                await for_each(
-                    partial(self._restore_key, comparison, archive, step_id, max_message_bytes), writable, self.at_once
-                )
+                restore_key = partial(self._restore_key, comparison, archive, step_id, max_message_bytes)
+                await for_each(restore_key, writable, self.at_once)
         # a failed object can leave uploaded chunks behind
         if any(key.error for key in keys):
             await self.sweep([step_id])
@@ -202,17 +207,18 @@ class Writer(LiveBucket, frozen=True):
             raise RequestFailed("Its saved content does not match its digest. Choose another backup with --at")
         return edited(data, nuid=nuid, chunks=piece_count)
 
-    async def _put(self, subject: str, headers: bytes, data: bytes, revision: int, step: str = "") -> None:
-        """Write a key if it still has this revision. That condition makes a retry safe after a lost response.
+    async def _put(self, subject: str, headers: bytes, data: bytes, revision: int, step_id: str = "") -> None:
+        """Write a key if it still has this ``revision``. Raises ``RequestFailed`` if a client wrote another value.
 
-        ``step`` is the ID of the journal's step, if any. It goes into a header, by which an undo recognises the write.
+        The condition makes a retry safe after a lost response. ``step_id`` is the ID of the restore in the journal,
+        if any. It goes into a header, by which an undo recognises the write.
         """
 
         async def try_write() -> None:
             """Send the write once. A refusal for the revision counts as success if the key has the wanted value."""
             guard = await self._guard_header(subject, revision)
             try:
-                await self.client.deliver(subject, object, data, self.bucket.headers(headers, guard, step))
+                await self.client.deliver(subject, object, data, self.bucket.headers(headers, guard, step_id))
             except RequestFailed as error:
                 if error.code not in _WRONG_REVISION:
                     raise
@@ -220,7 +226,8 @@ class Writer(LiveBucket, frozen=True):
                 if current.seq == revision:
                     # the key is unchanged, so a retry can succeed
                     raise
-                if self.digest(current) != self.bucket.digest(headers, data):
+                has_wanted_value = self.digest(current) == self.bucket.digest(headers, data)
+                if not has_wanted_value:
                     raise RequestFailed(OVERTAKEN) from None
 
         await retry(try_write, poll(PATIENCE + self.client.seconds, every=0.02), _RETRYABLE)
@@ -238,15 +245,16 @@ class Writer(LiveBucket, frozen=True):
                 return b"Nats-Expected-Last-Sequence: %d" % info.state.last_seq
         return b"Nats-Expected-Last-Subject-Sequence: %d" % revision
 
-    async def sweep(self, steps: Collection[str]) -> None:
-        """Remove the chunks that these steps have uploaded, and that belong to no object.
+    async def sweep(self, step_ids: Collection[str]) -> None:
+        """Remove the chunks that failed or undone restores have uploaded to an object store, if no object uses them.
 
-        ``steps`` are the IDs of restores in the journal. The subject of a chunk shows which of them has uploaded it.
+        ``step_ids`` are the IDs of those restores in the journal. The subject of a chunk shows which restore has
+        uploaded it.
         """
-        if not steps or not self.bucket.has_objects:
+        if not step_ids or not self.bucket.has_objects:
             return
         chunk_prefix = self.bucket.prefix("C")
-        step_prefixes = tuple(chunk_prefix + _nuid_prefix(step) for step in steps)
+        step_prefixes = tuple(chunk_prefix + _nuid_prefix(step_id) for step_id in step_ids)
         chunk_subjects = await self.subjects(f"{chunk_prefix}>")
         uploaded = {subject for subject in chunk_subjects if subject.startswith(step_prefixes)}
         if not uploaded:
@@ -269,15 +277,15 @@ class Writer(LiveBucket, frozen=True):
 
         Raises ``RequestFailed`` and ``OSError``.
         """
-        step = record.template.step
+        step_id = record.template.step
         failures = dict[str, str]()
         with undo_file(record).open("rb") as file:
             while batch := [msgspec.json.decode(line, type=Message) for line in islice(file, self.at_once)]:
                 changes = await self._changes_since(batch)
                 if changes:
                     await self._require_room_to_revert(changes)
-                    await for_each(partial(self._revert, step, failures), changes)
-        await self.sweep([step])
+                    await for_each(partial(self._revert, step_id, failures), changes)
+        await self.sweep([step_id])
         return {self.bucket.name(subject): reason for subject, reason in failures.items()}
 
     async def _changes_since(self, former_messages: list[Message]) -> list[_ChangedKey]:
@@ -301,11 +309,12 @@ class Writer(LiveBucket, frozen=True):
         ]
         require_room(info, writes)
 
-    async def _revert(self, step: str, failures: dict[str, str], change: _ChangedKey) -> None:
-        """Write a key's former value, or delete the key if it had none. If that is refused, add it to ``failures``.
+    async def _revert(self, step_id: str, failures: dict[str, str], change: _ChangedKey) -> None:
+        """Undo the restore of one key: write its former value, or delete the key if it had none.
 
-        Only a value that the restore with the journal ID ``step`` wrote is reverted. ``failures`` has reasons by
-        subject.
+        The key is changed only if its current value is the one that the restore ``step_id`` wrote, so a client's
+        later write stays. If the key is not reverted, the reason is added to ``failures``, by subject. Temporary
+        errors are raised.
         """
         former, current = change
         if former.seq:
@@ -313,7 +322,7 @@ class Writer(LiveBucket, frozen=True):
             data = former.data
         else:
             headers, data = self.bucket.deletion(current.data)
-        is_written_by_step = MARK + step.encode() in current.hdrs.splitlines()
+        is_written_by_step = MARK + step_id.encode() in current.hdrs.splitlines()
         try:
             if not is_written_by_step:
                 failures[current.subject] = OVERTAKEN
@@ -332,6 +341,6 @@ def _comparable_digest(digest: str) -> str:
     return digest[len("SHA-") :].rstrip("=")
 
 
-def _nuid_prefix(step: str) -> str:
-    """Return the start of the ID (``nuid``) of each object that the restore with the journal ID ``step`` writes."""
-    return hashlib.sha256(step.encode()).hexdigest()[:14]
+def _nuid_prefix(step_id: str) -> str:
+    """Return the start of the ID (``nuid``) of each object that the restore ``step_id`` writes."""
+    return hashlib.sha256(step_id.encode()).hexdigest()[:14]

@@ -36,14 +36,16 @@ def consumer_replicas(stream: SavedStream) -> int:
 
 
 def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
-    """Give each stream the replicas of the policy, or else those that it had, or else one; 0 if it does not fit.
+    """Choose the replica count with which each saved stream is restored; 0 if the stream does not fit at all.
 
-    ``room`` has the limits and the usage of servers and accounts. Existing streams of the same names count as deleted.
-    The headroom is the share of an account's limit that normally stays free.
+    A stream gets the count of the policy, or else the one that it had, or else one replica. ``room`` has the limits and
+    the usage of servers and accounts. Existing streams of the same names count as deleted.
 
-    While streams are refused, each round takes the first remedy that applies: lower the counts of the refused streams;
-    drop those that do not fit even if all have their lowest counts; lower the counts of other streams. So a further
-    replica never takes the room of another stream.
+    All streams start with their highest counts. While some do not fit, each round takes the first measure that applies:
+
+    1. Lower the counts of the streams that do not fit.
+    2. Give up the streams that would not fit even if all had their lowest counts.
+    3. Lower the counts of other streams, so that a further replica never takes the room of a whole stream.
     """
     room = _after_deleting(room, {stream.key for stream in streams})
     # the replica counts that remain to be tried for each stream, the highest first
@@ -54,26 +56,29 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
         if constraint := _replica_constraint(stream, len(room.nodes)):
             reasons[stream.key] = constraint
     candidates = [stream for stream in streams if choices[stream.key]]
-
     while True:
         counts = {stream.key: choices[stream.key][0] for stream in candidates}
         refused = _refusals(room, candidates, counts)
         if not refused:
             break
+        reducible = [key for key in counts if len(choices[key]) > 1]
+
+        # 1. A share of each account's limit normally stays free. A stream may use it for the replicas that it had.
         room_up_to_limits = _without_headroom(room)
         over_limit = _refusals(room_up_to_limits, candidates, counts)
-        # a stream may use the headroom for the replicas that it had
         too_large = [key for key in refused if counts[key] > saved_counts[key] or key in over_limit]
         to_lower = {key: refused[key] for key in too_large if len(choices[key]) > 1}
         if not to_lower:
+            # 2. Give up the streams that can never fit.
             lowest_counts = {key: choices[key][-1] for key in counts}
             if never_fitting := _refusals(room_up_to_limits, candidates, lowest_counts):
                 reasons |= never_fitting
                 candidates = [stream for stream in candidates if stream.key not in never_fitting]
                 continue
-            reducible = [key for key in counts if len(choices[key]) > 1]
+            # 3. Take replicas from other streams.
             to_lower = dict.fromkeys(_streams_to_make_room(reducible, over_limit), "Other streams need the room")
         if not to_lower:
+            # the streams need only the share that normally stays free, or no count can be lowered
             break
         for key, reason in to_lower.items():
             choices[key].pop(0)
@@ -103,23 +108,27 @@ def fewer_replicas(stream: SavedStream, refused: int) -> int:
 
 
 def load_obstacle(room: Room, saved: SavedStream, configs: Iterable[Config], unpacked: int, consumers: int) -> str:
-    """Return why an archive fits with none of these stream configurations; empty if it fits with one.
+    """Return why a server would refuse to load an archive with each of these ``configs``; empty if one of them fits.
 
-    The existing stream of its name counts as deleted. A server adds the ``unpacked`` bytes of a tar file to the
-    reservations (stream.go, ``RestoreStream``). ``consumers`` is the number of consumers in the archive. The reason is
-    that of the last configuration, unless the account forbids that one outright.
+    ``room`` has the limits and the usage of servers and accounts. The existing stream of the same name counts as
+    deleted. ``consumers`` is the number of consumers in the archive. Some server versions count the ``unpacked``
+    bytes of a tar file against the limits too (stream.go, ``RestoreStream``).
+
+    The reason is that of the last configuration, unless the account forbids that one outright.
     """
     room = _after_deleting(room, {saved.key})
-    if all(node.version and node.version not in TAR_COUNTS_AGAINST_LIMITS for node in room.nodes):
+    no_server_counts_tar = all(node.version and node.version not in TAR_COUNTS_AGAINST_LIMITS for node in room.nodes)
+    if no_server_counts_tar:
         unpacked = 0
     reason = ""
     for config in configs:
         use = StreamUse.from_api(saved.account, config, size=0, nodes=(), consumers=consumers)
         use_with_tar = replace(use, max_bytes=use.max_bytes + unpacked)
-        unmet_needs = list(preflight(room, [Change(use, use.replicas)])[0].needs)
-        needs_with_tar = preflight(room, [Change(use_with_tar, use.replicas)])[0].needs
+        (verdict,) = preflight(room, [Change(use, use.replicas)])
+        (verdict_with_tar,) = preflight(room, [Change(use_with_tar, use.replicas)])
+        unmet_needs = list(verdict.needs)
         # the tar file counts against the storage, but not against the account's rules for a stream's max_bytes
-        unmet_needs += [need for need in needs_with_tar if need.shortage is not Shortage.MAX_BYTES]
+        unmet_needs += [need for need in verdict_with_tar.needs if need.shortage is not Shortage.MAX_BYTES]
         if not unmet_needs:
             return ""
         # a fallback configuration that the account forbids explains less than the refusal before it

@@ -18,7 +18,11 @@ from symphony_doctor.model.policy import SYSTEM_BUCKETS
 
 
 async def read_imports(system: JetStream, situation: Situation) -> OriginIndex:
-    """Read the imports of the accounts that mirror or source streams of other accounts. Raises ``RequestFailed``."""
+    """Read the JWT imports of each account with a stream that mirrors or sources a stream of another account.
+
+    Such a stream names its origin only by an API prefix, and the imports show which account is behind that prefix.
+    Return an index that resolves these origins. Both live and saved streams count. Raises ``RequestFailed``.
+    """
     streams: list[AnyStream] = [*situation.streams.values(), *situation.manifest.streams]
     signers = trusted_signers(situation.cluster)
     server_count = sum(1 for node in situation.cluster.nodes if node.is_up)
@@ -47,9 +51,11 @@ def _has_external_origin(stream: AnyStream) -> bool:
 
 
 async def client_notes(system: JetStream, situation: Situation, plan: RestorePlan, options: list[str]) -> list[str]:
-    """Return lines that name the clients to restart after the restore. ``options`` are for the printed command.
+    """Return the lines of a restore's plan that name the clients to restart afterwards; none if no client is affected.
 
     A watcher waits for the sequence after the last one that it has seen, and a restored stream can end before that.
+    The clients are found by the deliver subjects of the streams' consumers. If a system bucket changes, Symphony
+    itself needs a restart, and ``options`` are for that printed command.
     """
     # this includes the streams that an unfinished earlier run has restored
     changed_streams = {step.saved.key for step in plan.streams if step.action.changes} | situation.history.unfinished

@@ -34,37 +34,46 @@ _START: Final = Position(0, 0)
 async def restore_consumers(
     client: JetStream, saved: SavedStream, *, in_archive: int, last_seq: int, can_reset: bool
 ) -> tuple[list[ConsumerCopy], list[str]]:
-    """Give a loaded stream all saved consumers. Return the state to expect on each replica, and notes on changes.
+    """Make sure that a stream that was just loaded from a backup has every saved consumer at its saved position.
 
-    ``in_archive`` is the number of consumers that the server has restored. A consumer is created again if it is
-    missing, or ahead of the stream's ``last_seq``. A mirror that was created empty still grows, so ``last_seq`` does
-    not limit its consumers. ``can_reset`` means that the servers support CONSUMER.RESET. Raises ``RequestFailed``.
+    The server itself restores the consumers in the archive, whose number is ``in_archive``. A consumer is created here
+    if it is missing, or if it is ahead of the stream's ``last_seq`` and so would skip new messages. ``can_reset`` means
+    that the servers support CONSUMER.RESET.
+
+    Return the state to expect on each replica of the consumers, and notes for the operator on changed configurations.
+    Raises ``RequestFailed``.
     """
     if not saved.consumers:
         return [], []
+    # a mirror without saved messages was created empty and still grows, so ``last_seq`` does not limit its consumers
     is_new_mirror = saved.method == "definition"
     # a consumer cannot start beyond the end of its stream, so wait until the mirror has copied enough; an interest
     # stream cannot wait, because it keeps no message without consumers
     if is_new_mirror and saved.config.get("retention") != "interest":
-        await wait_until_filled(client, saved.name, max(consumer.acknowledged for consumer in saved.consumers))
+        highest_ack_floor = max(consumer.acknowledged for consumer in saved.consumers)
+        await wait_until_filled(client, saved.name, highest_ack_floor)
     assigned_names = await _wait_for_assignments(client, saved, in_archive)
 
     expected = []
     notes = []
     for consumer in saved.consumers:
         ack_floor = consumer.acknowledged if is_new_mirror else min(consumer.acknowledged, last_seq)
-        info = await _wait_for_consumer(client, saved.name, consumer.name) if consumer.name in assigned_names else None
-        if info is not None:
-            can_stay = is_new_mirror or info.delivered.stream_seq <= last_seq
+        restored = None
+        if consumer.name in assigned_names:
+            restored = await _wait_for_consumer(client, saved.name, consumer.name)
+        if restored is not None:
+            can_stay = is_new_mirror or restored.delivered.stream_seq <= last_seq
             if can_stay:
                 if can_reset:
-                    await _replicate_position(client, saved, info)
+                    await _replicate_position(client, saved, restored)
                 # expect no more than the acknowledgement floor: from NATS 2.15 on, a cluster saves only that
                 position = Position(ack_floor, consumer.deliveries) if saved.method == "snapshot" else _START
                 expected.append(_expected_consumer(consumer.name, consumer.config, position))
                 continue
-            ack_floor = min(info.ack_floor.stream_seq, last_seq)
+            # the consumer is ahead of its stream, so it is replaced
+            ack_floor = min(restored.ack_floor.stream_seq, last_seq)
             await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
+
         config = await _create_at(client, saved, consumer, ack_floor)
         expected.append(_expected_consumer(consumer.name, config, _START))
         if config != consumer.config:
@@ -134,7 +143,8 @@ async def _create_at(client: JetStream, saved: SavedStream, consumer: SavedConsu
     if not delivers_all or not _can_fast_forward(saved, config, ack_floor):
         return config_with_start
 
-    # the first consumer has served only to count the messages that must stay pending
+    # Replace it by a consumer with the saved configuration. That one starts at the beginning, and must acknowledge
+    # messages until it has as many pending as the first one.
     await client.change(f"$JS.API.CONSUMER.DELETE.{saved.name}.{consumer.name}", object)
     from_beginning = await client.create_consumer(saved.name, config)
     to_skip = from_beginning.num_pending - from_ack_floor.num_pending
@@ -153,7 +163,11 @@ def _can_fast_forward(saved: SavedStream, consumer_config: Mapping[str, Any], ac
 
 
 async def _acknowledge(client: JetStream, subject: str, config: Mapping[str, Any], count: int) -> None:
-    """Fetch and acknowledge the next ``count`` messages of a pull consumer. ``subject`` is ``STREAM.CONSUMER``."""
+    """Move a pull consumer forward by fetching and acknowledging its next ``count`` messages, in batches.
+
+    ``subject`` is ``STREAM.CONSUMER``, and ``config`` is the consumer's configuration. Raises ``RequestFailed`` if
+    the server has fewer messages.
+    """
     limits = (_BATCH_MESSAGES, config.get("max_batch", 0), config.get("max_ack_pending", 0))
     max_batch = min(limit for limit in limits if limit > 0)
     context = f"cannot move consumer {subject} to its position"

@@ -26,7 +26,12 @@ from symphony_doctor.model.server_versions import MIRROR_CHECKS_REVISIONS
 
 
 def whole_plan(situation: Situation, selection: Selection) -> RestorePlan:
-    """Return the plan for a selection, and for the streams that mirror or source it. Raises ``UsageError``."""
+    """Return the complete plan of a restore: for the selected streams, and for those that mirror or source them.
+
+    A restored stream can end at an earlier sequence than before, so such a follower would skip new messages. The
+    plan therefore rebuilds the mirrors, and lists in ``followers`` the streams whose sources must keep their
+    positions. Raises ``UsageError``.
+    """
     plan = plans.make_plan(situation, selection)
     last_seq_of_recreated = {}
     for saved in situation.manifest.streams:
@@ -61,6 +66,7 @@ def _sourcing_streams(situation: Situation, plan: RestorePlan) -> Iterator[Strea
     """Yield the existing streams that stay, have received messages, and have a source that the plan restores."""
     restored = {step.saved.key for step in plan.streams if step.action.changes}
     for stream in situation.streams.values():
+        # mirrors are rebuilt, and a restored stream gets its positions from the backup
         if stream.is_mirror or stream.key in restored:
             continue
         if stream.last and restored.intersection(situation.index.origins(stream)):
@@ -104,30 +110,32 @@ class _MirrorPlanner:
         self._plan = plan
         self._steps = {step.saved.key: step for step in plan.streams}
         self._origins = Origins(situation.cluster)
-
         self._recorded = dict[Key, _Rebuild]()
         """the rebuilds that unfinished runs have recorded in the journal"""
         for key, encoded in situation.history.mirrors.items():
             # ``is_allowed`` means that the rebuild needs no further confirmation
             definition, is_allowed = msgspec.json.decode(encoded, type=tuple[SavedStream, bool])
             self._recorded[key] = _Rebuild(definition, is_allowed)
-
         replaced = {key for key, step in self._steps.items() if step.action is RestoreAction.REPLACE}
         self._preserved_origins = replaced - plan.recreated.keys()
-        """the streams that are saved before their replacement, and thereby keep their changes since the backup"""
+        """the streams that are saved before their replacement, so that their changes since the backup survive"""
         self._saved_view_ends = dict[Key, int]()
-        """by any other origin, the highest sequence in those users' mirrors (views) of it that the plan saves"""
+        """For each other system bucket, the last sequence of the most advanced user's mirror of it that the plan saves.
+
+        Only such mirrors, the views, still have that bucket's changes since the backup."""
 
     def add_mirrors(self) -> RestorePlan:
-        """Return the plan with a step for each affected mirror. A mirror of a mirror is decided after its origin.
+        """Return the plan with a step for each mirror that is rebuilt because its origin is restored.
 
-        A mirror whose origin is restored is rebuilt: deleted and created again. If it would also work without that, the
-        rebuild is optional, and is planned only if it is feasible and the servers refill mirrors reliably.
+        A rebuild deletes the mirror and creates it again. A mirror with nothing newer than the backup also works
+        without that, so its rebuild is optional. Such a one is planned only if it is feasible, and if the servers'
+        version refills mirrors reliably.
         """
         plan = self._plan
         origin_by_mirror = self._origins_of_mirrors()
         future_cluster = plans.with_pushed(self._situation.cluster, plan.accounts)
         mirrors = set[Key]()
+        # a mirror of a mirror is in a later wave than its origin, because it depends on the decision for that one
         for wave in in_waves(origin_by_mirror, lambda key: [origin_by_mirror[key]]):
             rebuilds = {}
             steps = {}
@@ -139,10 +147,11 @@ class _MirrorPlanner:
             accounts = {account for account, _ in steps}
             # the check needs a step for each account; a rebuild changes no JWT
             account_steps = [AccountStep(account, RestoreAction.KEEP) for account in accounts]
-            steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
-            for key, step in steps.items():
+            checked_steps = plans.check_feasibility(self._situation, account_steps, future_cluster, steps, plan.version)
+            for key, step in checked_steps.items():
+                is_required = not rebuilds[key].is_optional
                 can_rebuild_reliably = step.action.changes and plan.version not in MIRROR_CHECKS_REVISIONS
-                if can_rebuild_reliably or not rebuilds[key].is_optional:
+                if is_required or can_rebuild_reliably:
                     self._steps[key] = step
                     mirrors.add(key)
         return replace(plan, streams=tuple(self._steps.values()), mirrors=frozenset(mirrors))
@@ -184,11 +193,11 @@ class _MirrorPlanner:
         return live
 
     def _new_rebuild(self, mirror: StreamRecord, origin: StreamStep) -> _Rebuild:
-        """Return the rebuild of an existing mirror whose origin this run restores.
+        """Decide how an existing mirror is rebuilt, given that this run restores its ``origin``.
 
-        The rebuild deletes the mirror's messages. That needs no confirmation if they are dispensable, or if it was
-        allowed in an interrupted replacement of the origin. It is optional if the mirror has nothing newer than the
-        backup.
+        A rebuild deletes the mirror's messages. That needs no confirmation if the existing origin has them all, if
+        the mirror is a user's view of a system bucket, if it never got a message, or if an interrupted run was
+        allowed to do it. The rebuild is optional if the mirror has nothing newer than the backup.
         """
         definition = _rebuilt_definition(mirror, origin.saved)
         recorded = self._recorded.get(mirror.key)
@@ -219,9 +228,10 @@ class _MirrorPlanner:
         return observed.state.last_at < origin.saved_at.timestamp() and mirror.last <= origin.last_seq
 
     def _unfinished_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
-        """Return the recorded rebuild of a mirror, if an unfinished run has restored its origin but not the mirror.
+        """Return the rebuild of a mirror that an earlier, unfinished restore has left undone, if there is one.
 
-        ``history.unfinished`` has the streams that such runs have already restored.
+        That is the case if the run has recorded the rebuild in the journal and has restored the origin, but not the
+        mirror. ``history.unfinished`` has the streams that such runs have restored.
         """
         history = self._situation.history
         recorded = self._recorded.get(key)
@@ -238,11 +248,11 @@ class _MirrorPlanner:
         return recorded
 
     def _plan_rebuild(self, key: Key, origin_key: Key, rebuild: _Rebuild) -> StreamStep:
-        """Return the step that rebuilds a mirror, or that requests the missing confirmation.
+        """Return the step that deletes a mirror and creates it again, or that asks for the operator's confirmation.
 
-        A mirror that is missing, or left over from an interrupted restore, is just created. Any other is saved and then
-        replaced. A view, which is a user's mirror of a system bucket, is saved only if no other saved stream has its
-        data.
+        A mirror that is missing, or left over from an interrupted restore, is just created. Any other is saved and
+        then replaced. A view, which is a user's mirror of a system bucket, is saved only if no other saved stream
+        has its data.
         """
         live = self._situation.streams.get(key)
         if not rebuild.is_allowed and not self._is_confirmed(key):
@@ -290,7 +300,11 @@ def _is_view(mirror: SavedStream) -> bool:
 
 
 def _rebuilt_definition(mirror: StreamRecord, origin: SavedStream) -> SavedStream:
-    """Return a mirror as it will be when it has copied its restored origin."""
+    """Return a manifest entry from which a restore creates an existing mirror again, although no backup has it.
+
+    The entry has the mirror's configuration and durable consumers, and the counts that the mirror will have when it
+    has copied its restored ``origin``. No consumer's position is beyond the end of that origin.
+    """
     consumers = []
     for consumer in mirror.consumers:
         if consumer.is_durable:
@@ -312,7 +326,11 @@ def _rebuilt_definition(mirror: StreamRecord, origin: SavedStream) -> SavedStrea
 
 
 def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
-    """Yield warnings about the effects of a plan on mirrors, sources and consumers."""
+    """Yield the warnings of a restore's plan about its side effects.
+
+    A rebuilt mirror can stall on old servers, the sources of a stream can be rewritten, a mirror that was saved
+    ahead of its origin skips messages, and a replaced stream loses its newer consumers.
+    """
     if plan.version in MIRROR_CHECKS_REVISIONS and any(name.startswith("KV_") for _, name in plan.mirrors):
         yield "Before NATS 2.11.5, a rebuilt mirror can stall at an updated key. Use --keys PATTERN to avoid that."
     for follower in plan.followers:

@@ -1,10 +1,10 @@
-"""The part of a restore's execution for the streams that follow others."""
+"""The part of a restore's execution for the followers: the streams that mirror or source a restored stream."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 
 import msgspec
@@ -107,35 +107,44 @@ class Following:
         self._recorder.journal.append(*entries)
 
     def rounds(self) -> Iterator[list[StreamStep]]:
-        """Yield the steps in rounds, a mirror only after its origin is restored.
+        """Yield the plan's stream steps in rounds, so that a mirror is rebuilt only after its origin is restored.
 
-        The caller must finish a round before it takes the next. Each round costs a login to its accounts. Streams that
-        have already failed are omitted, as are the mirrors whose origin should have been restored and was not.
+        The caller must finish a round before it takes the next, because each depends on the results so far. It omits
+        the streams that have already failed, and the mirrors whose origin should have been restored and was not.
         """
         plan = self._plan
         origins_by_stream = {key: plan.index.origins(saved) for key, saved in self._planned.items()}
-        # a stream shares the round of its latest origin; a mirror that is rebuilt comes one round later
-        round_of = dict[Key, int]()
-        for wave in in_waves(origins_by_stream, lambda key: origins_by_stream[key]):
-            for key in wave:
-                round_of[key] = max((round_of.get(origin, 0) for origin in origins_by_stream[key]), default=0)
-                if key in plan.mirrors:
-                    round_of[key] += 1
-
-        for round_number in sorted({0, *round_of.values()}):
+        round_by_stream = self._assign_rounds(origins_by_stream)
+        for round_number in sorted({0, *round_by_stream.values()}):
             not_restored = origins_by_stream.keys() - self._result.restored.keys()
             without_origin = {key for key in plan.mirrors if not_restored.intersection(origins_by_stream.get(key, ()))}
             failed = {key for key in origins_by_stream if plan.label(key) in self._result.failed}
             skipped = without_origin | failed
-            steps = [step for step in plan.streams if round_of.get(step.saved.key, 0) == round_number]
+            steps = [step for step in plan.streams if round_by_stream.get(step.saved.key, 0) == round_number]
             yield [step for step in steps if step.saved.key not in skipped]
 
-    async def move_sources(self, origin: SavedStream, loaded: Loaded | None = None) -> None:
-        """Keep the positions of the existing streams that source ``origin``.
+    def _assign_rounds(self, origins_by_stream: Mapping[Key, list[Key]]) -> dict[Key, int]:
+        """Return the number of the round in which each stream is restored, starting at 0.
 
-        Call it twice: before the origin is loaded, and afterwards with ``loaded``. A position is the origin's sequence
-        up to which a stream has copied. A failure raises ``RequestFailed``, but is only noted if ``origin`` is being
-        rolled back.
+        Each round costs a login to its accounts, so a stream shares the round of its latest origin. Only a mirror that
+        is rebuilt comes one round later.
+        """
+        round_by_stream = dict[Key, int]()
+        for wave in in_waves(origins_by_stream, lambda key: origins_by_stream[key]):
+            for key in wave:
+                origin_rounds = [round_by_stream.get(origin, 0) for origin in origins_by_stream[key]]
+                round_by_stream[key] = max(origin_rounds, default=0)
+                if key in self._plan.mirrors:
+                    round_by_stream[key] += 1
+        return round_by_stream
+
+    async def move_sources(self, origin: SavedStream, loaded: Loaded | None = None) -> None:
+        """Make each existing stream that sources ``origin`` continue at the right message when that origin is restored.
+
+        Without this, such a stream could skip messages or copy them twice. Which moment is right for the change
+        depends on the server, so call this twice: before the origin is loaded, and afterwards with ``loaded``.
+
+        A failure raises ``RequestFailed``. If ``origin`` is being rolled back, it only becomes a note in the result.
         """
         for follower in self._plan.followers:
             if origin.key not in self._plan.index.origins(follower):
@@ -155,14 +164,21 @@ class Following:
         return saved is not self._planned.get(saved.key)
 
     async def _move_follower(self, client: JetStream, key: Key, origin: SavedStream, loaded: Loaded | None) -> None:
-        """Make the stream ``key`` continue at its position in a restored ``origin``, or else after the origin's end.
+        """Update the sources of the existing stream ``key``, so that it skips and repeats no message of ``origin``.
 
-        A source that detects a new origin (NATS 2.15) gets a start sequence before the origin is loaded. Any other
-        resumes after its last stored message. If that is wrong, it gets new filters and a start after the loading.
+        That origin is being restored. A source's position is the origin's sequence up to which it has copied. The
+        source must continue after its position if the restored origin has that sequence, and otherwise after the
+        origin's end.
 
-        This runs twice: before the origin is loaded, when ``loaded`` is ``None``, and afterwards. A position is the
-        origin's sequence up to which a source has copied. In a rollback, ``origin`` is the replaced stream, which is
-        loaded again.
+        This is called twice: before the origin is loaded, when ``loaded`` is ``None``, and afterwards.
+
+        - A server from NATS 2.15 on can detect that the origin is a new stream, and then uses the source's start
+          sequence. So the first call sets one.
+        - Any other server resumes after the last message that the stream stores from the source. If that is the wrong
+          place, the second call changes the source's filters, so that the server ignores that message, and sets a
+          start.
+
+        In a rollback, ``origin`` is the replaced stream, which is loaded again after a failed restore.
         """
         account, name = key
         info = await client.stream(name)
@@ -172,53 +188,57 @@ class Following:
         is_rollback = self._is_rollback(origin)
         # the follower has copied from a stream that shares only its name with the saved origin
         has_unrelated_sequences = not is_rollback and self._plan.recreated.get(origin.key)
-        # a source can have moved back to the end of the failed restore
+        # some servers have moved the source back to the end of the origin that the failed restore had loaded
         may_have_moved_back = is_rollback and self._plan.version in SOURCE_MOVES_BACK
+
         reported_positions = await positions(client, info)
         last_messages = await last_copied(client, info.name, sources)
-
         start_by_index = {}
+        # ``stored_seq`` is the origin's sequence of the last message that the stream stores from a source, or 0
         for index, (stored_seq, has_creation_time) in enumerate(last_messages):
             source = sources[index]
-            # skip the sources of other origins, and those whose position is kept by a named consumer
-            if self._plan.index.find(account, source) != origin.key or source.get("consumer"):
+            is_other_origin = self._plan.index.find(account, source) != origin.key
+            # a named consumer keeps the position itself
+            if is_other_origin or source.get("consumer"):
                 continue
+
             current_position = _estimate_position(info, index, reported_positions[index], stored_seq)
             # the position from the first call counts, because the restore itself can move the source
             position = self._first_positions.setdefault((key, index), current_position)
             is_position_valid = 0 < position <= origin_last_seq and not has_unrelated_sequences
             start = position + 1 if is_position_valid else origin_last_seq + 1
 
-            # ``stored_seq`` is the origin's sequence of the last copied message, or 0. From the origin's creation
-            # time in that message, a server can see that the origin is a new stream.
+            # a server recognises a new origin by the creation time in the stored message, if there is such a message
             detects_new_origin = is_new_server and (has_creation_time or not stored_seq)
+            may_repeat = may_have_moved_back and stored_seq <= position
+            resumes_correctly = is_position_valid and stored_seq <= origin_last_seq and not may_repeat
             if detects_new_origin:
                 if not loaded:
                     start_by_index[index] = start
-                continue
-            may_repeat = may_have_moved_back and stored_seq <= position
-            resumes_correctly = is_position_valid and stored_seq <= origin_last_seq and not may_repeat
-            if loaded and not resumes_correctly:
+            elif loaded and not resumes_correctly:
                 sources[index] = with_equivalent_filters(source, loaded.loaded_at)
                 start_by_index[index] = start
 
         if start_by_index:
             await client.update_stream(with_starts(info.config, start_by_index))
             if loaded:
+                # the starts are needed only until the sources have used them
                 await remove_starts(client, info.config, start_by_index, is_new_server=is_new_server)
 
     async def before_opening(self, client: JetStream, loaded: Loaded) -> Config:
-        """Prepare a loaded stream and its followers, and return the configuration that opens it to clients.
+        """Return the configuration that opens a restored stream to clients, after preparing the streams around it.
 
-        Followers are the existing streams that source it. Its own sources can get start sequences, which
-        ``after_opening`` removes again.
+        A mirror first copies its origin. The existing streams that source this one are then set to continue at the
+        right message. If the stream has sources itself, the configuration gives them start sequences, so that they
+        continue at their saved positions. ``after_opening`` removes those again.
         """
         saved = loaded.saved
         self._loaded_last_seq[saved.key] = loaded.last_seq
         # a mirror without saved messages fills itself from its origin; the wait updates ``_loaded_last_seq``
         if saved.method == "definition" and not self._is_rollback(saved):
             await self._wait_for_mirror(client, saved)
-        await self.move_sources(saved, replace(loaded, last_seq=self._loaded_last_seq[saved.key]))
+        filled = replace(loaded, last_seq=self._loaded_last_seq[saved.key])
+        await self.move_sources(saved, filled)
 
         config = dict(loaded.config)
         starts: dict[int, int] = {}
@@ -242,18 +262,20 @@ class Following:
         await wait_until_filled(client, mirror.name, last_seq, min_messages)
 
     async def _resume_sources(self, client: JetStream, loaded: Loaded) -> tuple[list[Config], dict[int, int]]:
-        """Return the sources with which a restored stream continues at its saved positions, and their start sequences.
+        """Work out how the sources of a restored stream continue where they were when it was saved.
 
-        A position is the origin's sequence up to which a source has copied. A server resumes after the last stored
-        message from that source, whose sequence in the origin is ``stored_seq``. If that is wrong, equivalent filters
-        make the server ignore the message. It does so anyway if the message names the creation time of an origin that
-        was restored since. Each source that cannot rely on the message gets a start sequence, by its index.
+        Return the stream's sources, some of them changed, and the start sequences that they need, by a source's index.
+
+        A source's position is the origin's sequence up to which it has copied. By itself, a server resumes after the
+        last message that the stream stores from that source. If that is not the position, the source gets other,
+        equivalent filters, which make the server ignore the message. A start sequence then names the right place.
         """
         saved = loaded.saved
         origin_keys = self._plan.index.origins(saved)
         sources = list(loaded.config["sources"])
         last_messages = await last_copied(client, saved.name, sources)
         starts = {}
+        # ``stored_seq`` is the origin's sequence of the last message that the stream stores from a source, or 0
         for index, (stored_seq, has_creation_time) in enumerate(last_messages):
             origin_key = origin_keys[index]
             is_origin_restored = origin_key in self._loaded_last_seq
@@ -261,19 +283,24 @@ class Following:
             # a named consumer keeps the position itself, and in a recreated origin the saved one means nothing
             if sources[index].get("consumer") or has_unrelated_sequences:
                 continue
+
             saved_position = saved.positions[index] if index < len(saved.positions) else 0
             position = max(stored_seq, saved_position)
             if not position:
+                # neither the backup nor a stored message shows the position
                 sources[index] = self._start_by_time(saved, sources[index])
                 continue
             if is_origin_restored:
+                # new messages follow the end of the restored origin, even if the source had copied beyond it
                 position = min(position, self._loaded_last_seq[origin_key])
 
             would_skip = stored_seq > position
+            # a queue removes finished jobs, so it can have copied later ones than it stores
             would_repeat_jobs = 0 < stored_seq < position and saved.config["retention"] != "limits"
             resumes_wrongly = would_skip or would_repeat_jobs
-            detects_new_origin = has_creation_time and is_origin_restored
-            if resumes_wrongly and not detects_new_origin:
+            # from NATS 2.15 on, a message names its origin's creation time, and does not count for a restored origin
+            is_message_ignored = has_creation_time and is_origin_restored
+            if resumes_wrongly and not is_message_ignored:
                 sources[index] = with_equivalent_filters(sources[index], loaded.loaded_at)
             can_use_stored_message = stored_seq and not has_creation_time and not resumes_wrongly
             if not can_use_stored_message:
@@ -281,10 +308,11 @@ class Following:
         return sources, starts
 
     def _start_by_time(self, saved: SavedStream, source: Config) -> Config:
-        """Let a source without a known position start after the stream's last message, as servers before 2.15 do.
+        """Return a source of a restored stream, set to start at the time of the stream's last saved message.
 
-        The source stays as it is if the stream still begins at sequence 1, if it has a start sequence, if the backup
-        has no state of the stream (``meta``), and in a rollback.
+        This is the fallback if the source's position in its origin is unknown, and is what servers before 2.15 do.
+        The source is returned unchanged if the stream has never dropped a message, if the source has a start
+        sequence, if the backup has no state of the stream (``meta``), and in a rollback.
         """
         has_dropped_messages = saved.first_seq > 1
         if not has_dropped_messages or "opt_start_seq" in source:
@@ -297,18 +325,19 @@ class Following:
         return {**source, "opt_start_time": state.get("last_ts")}
 
     async def after_opening(self, client: JetStream, loaded: Loaded) -> list[str]:
-        """Try to remove the start sequences from an opened stream. Return a note for each source that stays changed.
+        """Remove the temporary start sequences from the sources of a restored stream, now that it is open to clients.
 
-        ``before_opening`` has added them to the sources, so that those continue at their saved positions.
+        ``before_opening`` has added them, so that the sources continue at their saved positions. Return a note for
+        each of those sources whose settings still differ from the saved ones.
         """
         config, starts = self._opened_with[loaded.saved.key]
         if not starts:
             return []
         final_config = with_starts(config, starts)
+        is_new_server = self._plan.version in SOURCE_POSITIONS
+        # after a failure, the starts stay, and the notes report them
         with suppress(RequestFailed):
-            final_config = await remove_starts(
-                client, config, starts, is_new_server=self._plan.version in SOURCE_POSITIONS
-            )
+            final_config = await remove_starts(client, config, starts, is_new_server=is_new_server)
         notes = []
         for index in starts:
             settings = settings_changed(loaded.config["sources"][index], final_config["sources"][index])

@@ -25,28 +25,33 @@ from symphony_doctor.sources.backups import Backup, is_fuller, other_backups
 
 
 def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
-    """Tell whether a stream has lost saved messages, other than by its retention.
+    """Tell whether a live stream has lost messages that a backup has, other than by its own retention and limits.
 
-    Compares only counts and sequences. Returns ``None`` if they neither prove nor rule out a loss. A queue has a loss
-    if more messages are gone than were consumed; any other stream, if more are gone than new ones can have overwritten.
-    Neither is certain if a size limit or an expiry can explain it.
+    Only counts and sequences are compared. Return ``None`` if they neither prove nor rule out a loss. A queue has a
+    loss if more messages are gone than were consumed. Any other stream has one if more are gone than new ones can have
+    overwritten. Neither is certain if a size limit or an expiry can explain it.
     """
-    if not saved.messages or not saved.meta or _has_expired(backup, saved, "last_ts"):
+    has_nothing_to_compare = not saved.messages or not saved.meta
+    # if even the last saved message has expired, the stream need not have any of them
+    if has_nothing_to_compare or _has_expired(backup, saved, "last_ts"):
         return False
     added = max(0, live.last - saved.last_seq)
     # of the saved messages, at most ``remaining`` still exist, and at least ``removed`` do not
     remaining = max(0, min(live.messages, saved.last_seq + 1 - live.first))
     removed = max(0, saved.messages - remaining)
-    if live.first > saved.first_seq:
+    is_first_message_gone = live.first > saved.first_seq
+    if is_first_message_gone:
         removed = max(1, removed)
 
-    if live.config.get("retention", "limits") != "limits":
+    is_queue = live.config.get("retention", "limits") != "limits"
+    has_every_message = live.messages >= saved.messages + added
+    if is_queue:
         if removed <= _consumed_since_backup(saved, live):
             return False
         # the proof needs the consumers' counters, and a snapshot during which nothing changed (a fingerprint)
         is_loss = bool(live.consumers and saved.fingerprint)
-    elif live.messages >= saved.messages + added:
-        # no message is gone, but added ones can be delete markers; these remove a value only with a history of 1
+    elif has_every_message:
+        # the added messages can be delete markers, which leave the count intact unless the history is 1
         can_hide_deletions = saved.is_bucket and live.config.get("max_msgs_per_subject", 0) != 1
         return None if added and can_hide_deletions else False
     else:
@@ -105,16 +110,16 @@ def _has_expired(backup: Backup, saved: SavedStream, time_field: Literal["first_
 
 
 def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> RestorePlan:
-    """Return the plan with the copies of selected streams in other backups that have data which would stay missing.
+    """Return the plan with ``other_copies``: the streams of other backups that have data which ``backup`` lacks.
 
-    Each stream gets at most two: one from a newer backup, and a fuller one from an older backup. A copy is marked
-    ``is_missing``, which makes the restore incomplete, if the cluster certainly lacks its data and the operator
-    presumably wants it.
+    The plan offers them to the operator. Each selected stream gets at most two: one from a newer backup, and a fuller
+    one from an older backup. A copy is marked ``is_missing`` if the cluster certainly lacks its data and the operator
+    presumably wants it. That makes the restore count as incomplete.
     """
     steps = {step.saved.key: step for step in plan.streams}
     accounts = {step.key for step in plan.accounts}
     # on new nodes, data that was deleted before the chosen backup is wanted only if --stream names it
-    needs_older_data = bool(selection.streams) or is_saved_cluster(situation)
+    wants_older_data = bool(selection.streams) or is_saved_cluster(situation)
 
     def is_better(copy: SavedStream, *, is_newer: bool) -> bool:
         """Tell whether a stream of another backup is selected, and has data that the chosen backup lacks."""
@@ -141,14 +146,16 @@ def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, s
             step = steps.get(copy.key)
             # ``None`` means unknown; such a copy is offered, but does not count as missing
             is_lost = _cluster_lacks(other, copy, situation)
-            is_kept = step is None or step.action is RestoreAction.KEEP
-            if is_lost is False and is_kept:
+            stays_unchanged = step is None or step.action is RestoreAction.KEEP
+            if is_lost is False and stays_unchanged:
+                # the cluster has the copy's data, and the restore does not remove it
                 continue
             gets_messages = step is not None and step.action.changes and step.saved.messages
-            needs_older_copy = needs_older_data and not gets_messages
-            # a newer copy is needed only if the operator has not chosen the backup
-            is_needed = backup.is_default if is_newer else needs_older_copy
-            copies[copy.key, is_newer] = OtherCopy(other.folder, copy, is_newer, is_missing=bool(is_lost and is_needed))
+            wants_older_copy = wants_older_data and not gets_messages
+            # an operator who has chosen a backup does not want the data after it
+            wants_newer_copy = backup.is_default
+            is_wanted = wants_newer_copy if is_newer else wants_older_copy
+            copies[copy.key, is_newer] = OtherCopy(other.folder, copy, is_newer, is_missing=bool(is_lost and is_wanted))
     return replace(plan, other_copies=tuple(copies.values()))
 
 

@@ -38,7 +38,11 @@ class History(Struct, frozen=True):
 
     @classmethod
     def read(cls, entries: Iterable[JournalEntry], backup: str) -> History:
-        """Return the progress that the entries of a journal record for the backup with this id."""
+        """Return what earlier restores of a backup have done, according to the ``entries`` of the journal.
+
+        ``backup`` is the backup's ID. Its completed steps count. Uploads and replacements of streams that have not
+        ended count whichever backup they came from.
+        """
         reader = _HistoryReader()
         for entry in entries:
             reader.track_replacement(entry)
@@ -92,7 +96,11 @@ class _HistoryReader(Struct):
         self.streams.pop(key, None)
 
     def add_completed_step(self, entry: JournalEntry) -> None:
-        """Note a completed step of this backup's restore. A stream counts as unfinished until a whole run succeeds."""
+        """Update the history for a journal entry that records a completed step of a restore.
+
+        A restored stream and a recorded mirror belong to an unfinished run until an entry records a whole restore as
+        done.
+        """
         if entry.action == STREAM:
             key = _stream_key(entry)
             # the server's time at which the stream was completely loaded
@@ -106,6 +114,7 @@ class _HistoryReader(Struct):
         elif entry.action == ACCOUNT:
             self.accounts.add(entry.parameters["account"])
         elif entry.action == RESTORE:
+            # a whole run has succeeded, so nothing is left to continue
             self.unfinished.clear()
             self.mirrors.clear()
 

@@ -84,17 +84,21 @@ def target_path(node: SavedNode, origin: str) -> str:
     return posixpath.join(OUTSIDE, *path.parts[1:])
 
 
-async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, bytes], shell: NodeShell) -> list[FileStep]:
-    """Compare the saved files of a node with the target. ``secrets`` has their content. Raises ``NodeFailed``.
+async def plan_files(
+    backup: Backup, node: SavedNode, content_by_member: Mapping[str, bytes], shell: NodeShell
+) -> list[FileStep]:
+    """Return a step for each saved file of a node, with the path to restore it to and the state of that path.
 
-    The target is the node directory of ``shell``. Return a step for each file, and for the system account's JWT.
+    The files go to the node directory of ``shell``. ``content_by_member`` has their decrypted content. A further
+    step is for the system account's JWT, if the backup has it. Raises ``NodeFailed``.
     """
     steps = {}
     for file in node.files:
         path = target_path(node, file.origin)
-        content = secrets[file.member]
+        content = content_by_member[file.member]
         # these two belong in the node's directory, even if a container had them mounted elsewhere
-        if file.role in {"nats.config", "symphony.config"} and path.startswith(f"{OUTSIDE}/"):
+        is_main_config = file.role in {"nats.config", "symphony.config"}
+        if is_main_config and path.startswith(f"{OUTSIDE}/"):
             path = file.role
         existing = await shell.read(shell.path(path))
         steps[path] = FileStep(path, file.origin, _compare_content(existing, content), content)
@@ -104,15 +108,17 @@ async def plan_files(backup: Backup, node: SavedNode, secrets: Mapping[str, byte
 
 
 async def _plan_system_jwt(backup: Backup, node: SavedNode, shell: NodeShell) -> FileStep | None:
-    """Plan to write the system account's JWT to the resolver's directory; ``None`` if either is not in the backup.
+    """Return the step that writes the system account's saved JWT to a node's resolver directory.
 
-    nats.config preloads the first JWT of the system account, which lacks the signing keys of later credentials.
+    The node needs it because nats.config preloads only the first JWT of that account, which lacks the signing keys
+    of later credentials. A newer JWT in the directory stays. Return ``None`` if the backup lacks the JWT or the
+    directory's path.
     """
-    matches = [account for account in backup.manifest.accounts if account.id == backup.manifest.system_account]
+    system_accounts = [account for account in backup.manifest.accounts if account.id == backup.manifest.system_account]
     _, resolver_directory = split_location(node.resolver_directory)
-    if not matches or not resolver_directory:
+    if not system_accounts or not resolver_directory:
         return None
-    system = matches[0]
+    system = system_accounts[0]
     if system.jwt is None:
         return None
     origin = f"{resolver_directory}/{system.id}.jwt"

@@ -67,6 +67,7 @@ def in_waves(keys: Iterable[T], dependencies_of: Callable[[T], Iterable[T]]) -> 
     while waiting:
         wave = [key for key, dependencies in waiting.items() if waiting.keys().isdisjoint(dependencies)]
         if not wave:
+            # each remaining key depends on a cycle
             wave = list(waiting)
         waves.append(wave)
         for key in wave:

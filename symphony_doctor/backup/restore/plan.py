@@ -102,7 +102,7 @@ class OtherCopy(Struct, frozen=True):
 
 
 class RestorePlan(Struct, frozen=True):
-    """All decisions. ``names`` has a unique name for each account, and ``notes`` are sentences for the operator."""
+    """All decisions of a restore. ``names`` has a unique name for each account, and ``notes`` are for the operator."""
 
     backup: str
     names: Mapping[str, str]
@@ -182,7 +182,11 @@ def account_names(manifest: Manifest) -> dict[str, str]:
 
 
 def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[SavedStream]]:
-    """Return the selected accounts and streams. Raises ``UsageError`` for a name that is unknown or ambiguous."""
+    """Return the public keys of the accounts and the saved streams that ``--account`` and ``--stream`` select.
+
+    Without these options, everything is selected. With ``--stream``, only the accounts of those streams are. Raises
+    ``UsageError`` for a name that is unknown or ambiguous.
+    """
     if selection.accounts:
         account_keys = dict.fromkeys(_find_account_key(manifest, name) for name in selection.accounts)
     else:
@@ -261,6 +265,7 @@ def with_pushed(cluster: Cluster, steps: Collection[AccountStep]) -> Cluster:
     """Return the cluster as it will be after the saved account JWTs are pushed."""
     accounts = {account.key: account for account in cluster.accounts}
     for step in steps:
+        # only a step with an accepted JWT can change the cluster
         if step.jwt is None or step.action is RestoreAction.REFUSE:
             continue
         if step.action.changes or step.key not in accounts:
@@ -308,7 +313,12 @@ def is_saved_cluster(situation: Situation) -> bool:
 
 
 def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
-    """Decide on each selected account and stream. Raises ``UsageError``."""
+    """Decide for each selected account and stream of a backup whether it is restored, replaced, kept or refused.
+
+    The accounts come first, because their JWTs set the limits for the streams. Each stream is then judged by the
+    existing one of its name, by the operator's confirmations, and by whether it can be restored at all. Mirrors and
+    sources of the restored streams are not planned here. Raises ``UsageError``.
+    """
     manifest = situation.manifest
     cluster = situation.cluster
     account_keys, streams = select(manifest, selection)
@@ -326,9 +336,8 @@ def make_plan(situation: Situation, selection: Selection) -> RestorePlan:
     stream_steps = _apply_confirmations(stream_steps, names, selection.confirmed, situation.history)
     # on new nodes, Symphony has already created its buckets; the word ``RECREATED`` confirms replacing them all
     if not is_same_cluster and not selection.streams:
-        stream_steps |= _plan_recreated_buckets(
-            stream_steps, situation.history, is_confirmed=RECREATED in selection.confirmed
-        )
+        is_confirmed = RECREATED in selection.confirmed
+        stream_steps |= _plan_recreated_buckets(stream_steps, situation.history, is_confirmed=is_confirmed)
     stream_steps = check_feasibility(situation, account_steps, future_cluster, stream_steps, oldest_version)
 
     return RestorePlan(
@@ -352,7 +361,10 @@ def _is_system_bucket(stream: SavedStream) -> bool:
 def _selected_omissions(
     situation: Situation, selection: Selection, account_keys: Collection[str]
 ) -> tuple[Omission, ...]:
-    """Return the selected streams and accounts that the backup lacks, and that have no messages in the cluster."""
+    """Return the selected streams and accounts that could not be saved in the backup, and that the cluster lacks too.
+
+    They make the restore incomplete. One that has messages in the cluster does not count.
+    """
     if selection.streams:
         return ()  # ``select`` has found each named stream in the backup
     with_messages = set()
@@ -383,6 +395,7 @@ def _plan_account(situation: Situation, selection: Selection, key: str, *, is_sa
             return AccountStep(key, RestoreAction.REFUSE, "The backup does not contain its JWT")
         return AccountStep(key, RestoreAction.KEEP)
 
+    # the cluster's JWT is at least as new as the saved one
     if current is not None and (current.issued_at or 0) >= issued_at(saved):
         # a node that got no copy of the system account's JWT has started with the older one of nats.config
         is_same_jwt = current.token_id == saved.jti and current.issued_at == saved.issued_at
@@ -459,29 +472,32 @@ def _any_server_has_older_jwt(cluster: Cluster, key: str, timestamp: int) -> boo
 
 
 def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream) -> StreamStep:
-    """Decide on a saved stream by the existing stream of its name, before confirmations and limits are applied.
+    """Decide what a restore does with a saved stream, given the existing stream of its name.
 
-    The first rule that applies wins. A stream that is missing, or left over from an interrupted restore, is restored.
-    One without an archive (a mirror in memory) is kept. An emptied one that ``--stream`` names is replaced, unless an
-    unfinished run has just restored it. The original or restored stream is up to date if it has reached the last saved
-    sequence. Any other is replaced if it is empty, and otherwise needs a confirmation.
+    The result is preliminary: the operator's confirmations and the limits are applied later. An existing stream is
+    replaced without a confirmation only if it is certainly empty.
     """
     existing = situation.streams.get(saved.key)
+    # the stream is missing, or only the remains of an interrupted restore exist
     if existing is None or restoring(existing.config):
         return StreamStep(saved, RestoreAction.RESTORE, existing)
+    # the backup has no messages of a mirror in memory, so the existing one is at least as good
     if saved.method == "definition":
         return StreamStep(saved, RestoreAction.KEEP, existing)
 
-    is_named = bool(selection.streams)
+    is_selected_by_name = bool(selection.streams)
     has_nothing_to_lose = _is_certainly_empty(existing)
     was_emptied = has_nothing_to_lose and saved.messages
-    if is_named and was_emptied and saved.key not in situation.history.unfinished:
+    was_just_restored = saved.key in situation.history.unfinished
+    # with --stream, an emptied stream is replaced even if its last sequence is up to date
+    if is_selected_by_name and was_emptied and not was_just_restored:
         return StreamStep(saved, RestoreAction.REPLACE_EMPTY, existing)
 
-    if existing.last >= saved.last_seq:
+    has_reached_saved_end = existing.last >= saved.last_seq
+    if has_reached_saved_end:
         was_restored = is_restored(situation.history, existing)
         # an operator names the original with --stream in order to replace it
-        is_unnamed_original = is_original(saved, existing) and not is_named
+        is_unnamed_original = is_original(saved, existing) and not is_selected_by_name
         if was_restored or is_unnamed_original:
             return _plan_up_to_date_stream(situation, saved, existing, was_restored=was_restored)
 
@@ -502,9 +518,10 @@ def _is_certainly_empty(stream: StreamRecord) -> bool:
 def _plan_up_to_date_stream(
     situation: Situation, saved: SavedStream, existing: StreamRecord, *, was_restored: bool
 ) -> StreamStep:
-    """Keep a stream that has reached the last saved sequence. Offer to replace it if it lost messages or consumers.
+    """Decide on an existing stream that has reached the last saved sequence. Normally, the restore keeps it.
 
-    ``was_restored`` means that an earlier restore has created the existing stream.
+    If it has certainly lost saved messages, or lacks a saved permanent consumer, its replacement is offered for the
+    operator to confirm. ``was_restored`` means that an earlier restore has created the existing stream.
     """
     lacks_data = situation.lacks_data.get(saved.key, False)
     may_lack_data = lacks_data is not False  # ``None`` means that the counts prove nothing
@@ -537,10 +554,11 @@ def _apply_confirmations(
     typed_words: Collection[str],
     history: History,
 ) -> dict[Key, StreamStep]:
-    """Give each existing stream the word that confirms its replacement, and replace it if the operator typed that.
+    """Return the steps of a restore, updated for the replacements that the operator has confirmed with ``typed_words``.
 
-    The word is the stream's name, or ``ACCOUNT/STREAM`` if several accounts have such a stream. The long form is always
-    accepted, with the account's name or its public key.
+    Each step with an existing stream gets in ``confirm_with`` the word that confirms its replacement. That is the
+    stream's name, or ``ACCOUNT/STREAM`` if several accounts have such a stream. The long form is always accepted,
+    with the account's name or its public key. A confirmed step gets the action ``REPLACE``.
     """
     # A name alone must not confirm the loss of another tenant's stream. Mirrors in memory do not make a name ambiguous:
     # they often have the name of their origin, and are rebuilt anyway when it is replaced.
@@ -557,7 +575,8 @@ def _apply_confirmations(
         account, stream_name = key
         qualified_name = f"{account_name_by_key[account]}/{stream_name}"
         confirm_with = stream_name if name_counts[stream_name] <= 1 else qualified_name
-        is_confirmed = any(word in typed_words for word in (confirm_with, qualified_name, f"{account}/{stream_name}"))
+        accepted_words = (confirm_with, qualified_name, f"{account}/{stream_name}")
+        is_confirmed = any(word in typed_words for word in accepted_words)
         # repeating an interrupted command must not replace a stream for a second time
         is_already_replaced = (
             step.action is RestoreAction.KEEP and key in history.unfinished and is_restored(history, step.existing)
@@ -583,6 +602,7 @@ def _plan_recreated_buckets(
     new_steps = {}
     for key, step in steps.items():
         existing = step.existing
+        # only an existing stream whose replacement has no confirmation yet needs the word
         if existing is None or step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
             continue
         # Symphony's account is the one with the system buckets; if several have them, none counts
@@ -606,10 +626,10 @@ def check_feasibility(
     ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server. Of several reasons
     for a refusal, the last one below is reported. A stream that is kept is never refused.
     """
-    account_obstacles = {account.key: _account_obstacle(situation, account, future_cluster) for account in accounts}
+    account_refusals = {account.key: _account_refusal(situation, account, future_cluster) for account in accounts}
     checked_steps = dict(steps)
     for key, step in steps.items():
-        reason = account_obstacles[step.saved.account]
+        reason = account_refusals[step.saved.account]
         if needs_new_server(step.saved, version):
             reason = "It was saved by NATS 2.15 or later, and older servers cannot read it. Upgrade the nodes"
         if restoring(step.saved.config):
@@ -618,19 +638,21 @@ def check_feasibility(
             checked_steps[key] = replace(step, action=RestoreAction.REFUSE, reason=reason)
 
     to_restore = [step.saved for step in checked_steps.values() if step.action.changes]
-    for key, fit in fit_streams(Room.of_cluster(future_cluster), to_restore).items():
+    # a stream that does not fit the limits of the servers and of its account gets 0 replicas
+    fits = fit_streams(Room.of_cluster(future_cluster), to_restore)
+    for key, fit in fits.items():
         step = checked_steps[key]
         action = step.action if fit.replicas else RestoreAction.REFUSE
         checked_steps[key] = replace(step, action=action, replicas=fit.replicas, reason=fit.reason)
     return checked_steps
 
 
-def _account_obstacle(situation: Situation, account: AccountStep, future_cluster: Cluster) -> str:
+def _account_refusal(situation: Situation, account: AccountStep, future_cluster: Cluster) -> str:
     """Return why no stream can be restored into an account; empty if nothing prevents it."""
     token = newest_token(account.key, future_cluster)
     if account.action in {RestoreAction.REFUSE, RestoreAction.UNCONFIRMED} or token is None:
         return "Its account is not restored"
     if untimely(token.expires_at, token.not_before, future_cluster.observed_at):
         return "The JWT of its account has expired. Push a new one"
-    # the last possible obstacle is that the doctor cannot log in to the account
+    # the last possible reason is that the doctor cannot log in to the account
     return situation.obstacle(account.key, future_cluster)

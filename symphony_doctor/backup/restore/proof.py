@@ -32,33 +32,38 @@ async def prove_settings(loader: Loader, saved: SavedStream, replicas: int, room
 
 
 async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, live: Config) -> None:
-    """Raise ``RequestFailed`` unless a saved stream can take the place of the existing one, configured as ``live``.
+    """Test that a saved stream would load, before the existing stream of its name is deleted for it.
 
-    The servers judge settings, placement, consumers and messages, on a temporary trial stream that keeps one message.
-    Whether the whole stream fits is calculated from the limits and the usage in ``room``, because a second full copy
-    would take storage from clients. If not even a trial stream fits, the doctor reads the messages itself.
+    The servers judge its settings, placement, consumers and messages, on a temporary trial stream that keeps one
+    message. Whether the whole stream fits is calculated from the limits and the usage in ``room``, because a second
+    full copy would take storage from clients. ``live`` is the configuration of the existing stream.
+
+    Raises ``RequestFailed`` with the reason if a test fails.
     """
-    client = loader.client
     config = await prove_settings(loader, saved, replicas, room)
     head = loader.head(saved)
     # 0 unless the archive is a tar file
     tar_size = loader.unpacked_size(saved)
     upload_configs = [options.config for options in loader.upload_options(saved, replicas)]
-    if reason := load_obstacle(room, saved, upload_configs, tar_size, head.state.get("consumer_count", 0)):
+    consumer_count = head.state.get("consumer_count", 0)
+    if reason := load_obstacle(room, saved, upload_configs, tar_size, consumer_count):
         raise RequestFailed(reason)
+    client = loader.client
     await _prove_consumers(client, saved, config, live)
     if saved.archive is None:
+        # the backup has no messages to test
         return
 
-    # a replay publishes the messages one by one instead of uploading the archive
+    # if the servers cannot read the archive, a restore publishes (replays) the messages one by one instead
     is_replayed = loader.replays(saved)
     trial_size = saved.bytes if is_replayed else tar_size
     # a failed upload of a tar file to several replicas can crash a server before 2.15
     replica_counts = [1] if tar_size else sorted({1, replicas})
     for count in replica_counts:
-        if trial_size and not has_room_beside(room, saved, count, trial_size):
+        lacks_room = trial_size and not has_room_beside(room, saved, count, trial_size)
+        if lacks_room:
             continue
-        # if the account's limits refuse this replica count, the next one is tried
+        # one successful trial suffices; if the account's limits refuse this replica count, the next one is tried
         with ignoring(*LIMITS_OF_TIER), loader.archive(saved.archive) as file:
             if is_replayed:
                 replay_config = {**upload_configs[0], "num_replicas": count}
@@ -68,10 +73,11 @@ async def prove(loader: Loader, saved: SavedStream, replicas: int, room: Room, l
                 await try_archive(client, {**config, "num_replicas": count}, file, head.state)
             return
 
+    # no trial stream fits, so the doctor reads the messages itself, and looks for one that a server would refuse
     max_payload = client.max_payload if is_replayed else client.server_payload
-    reason, _warning = await asyncio.to_thread(obstacle, loader.backup, saved, max_payload)
-    if reason:
-        raise RequestFailed(reason)
+    refusal, _warning = await asyncio.to_thread(obstacle, loader.backup, saved, max_payload)
+    if refusal:
+        raise RequestFailed(refusal)
 
 
 async def _prove_consumers(client: JetStream, saved: SavedStream, config: Config, live: Config) -> None:

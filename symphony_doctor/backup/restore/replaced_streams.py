@@ -1,4 +1,4 @@
-"""The streams that a restore replaces: each is kept, and known to load, until its replacement is open."""
+"""The streams that a restore replaces. Each has a tested copy, for a rollback, until its replacement is open."""
 
 from __future__ import annotations
 
@@ -63,10 +63,11 @@ class ReplacedStreams(Struct, dict=True):
     _folder_numbers: Iterator[int] = field(default_factory=lambda: count(1))
 
     async def clear(self, loader: Loader, step: StreamStep, *, is_first: bool) -> None:
-        """Save and delete the existing stream that has the name of a step's stream.
+        """Free the name of the stream that a step restores: test the backup, then save and delete the existing stream.
 
-        ``is_first`` marks the stream that had the name before the restore; only that one can be rolled back. A later
-        one was created by a client while the name was free, and is only saved.
+        ``is_first`` means that the existing stream is the one that had the name before the restore. Only that one
+        can be rolled back. A later one was created by a client while the name was free, and is only saved.
+
         Raises ``StreamInTheWay`` or ``RequestFailed``, and then deletes nothing.
         """
 
@@ -78,15 +79,17 @@ class ReplacedStreams(Struct, dict=True):
         save = partial(self._save_existing, loader, step, is_first=is_first)
         deleted = await make_way(loader.client, step, save, prove_backup)
         if deleted and deleted.state.bytes:
-            # this waits until the other servers have learned that the room is free
+            # the result is not needed: the call waits until the other servers have learned that the room is free
             await read_full(loader.client, None, has_changed=True)
 
     async def _save_existing(self, loader: Loader, step: StreamStep, info: StreamInfo, *, is_first: bool) -> int:
-        """Save a closed stream beside the journal before its deletion, and return its last sequence.
+        """Save an existing stream, which is closed to clients, before a restore deletes it. Return its last sequence.
 
-        With ``is_first``, the copy is proven to load, and kept for a rollback. Of a stream without content, only the
-        definition is kept, in memory. ``is_first`` marks the stream that had the name before the restore, as opposed to
-        one that a client has created since.
+        The copy goes to a new folder beside the journal. Of a stream without content, only the definition is saved,
+        in memory.
+
+        ``is_first`` means that the stream had its name before the restore, and was not created by a client since.
+        Its copy serves for a rollback, so it is also tested to load.
         """
         key = step.saved.key
         account, name = key
@@ -95,7 +98,8 @@ class ReplacedStreams(Struct, dict=True):
         needs_folder = is_copy_promised or has_content(info.config, info.state.last_seq, info.state.consumer_count)
         if not needs_folder:
             if is_first:
-                definition = manifest_entry_of(account, await read_stream(loader.client, name))
+                live = await read_stream(loader.client, name)
+                definition = manifest_entry_of(account, live)
                 await self._prove(loader, definition, info)
                 self._definitions[key] = definition
             return info.state.last_seq
@@ -112,14 +116,16 @@ class ReplacedStreams(Struct, dict=True):
             raise
         self.copies.setdefault(key, []).append(str(folder))
         # PLANNED marks the copy that a rollback loads; DONE only records the folder
-        self._record(key, journals.PLANNED if is_first else journals.DONE, str(folder))
+        phase = journals.PLANNED if is_first else journals.DONE
+        self._record(key, phase, str(folder))
         return copy.last_seq
 
     async def _prove(self, loader: Loader, saved: SavedStream, live: StreamInfo, *, replicas: int = 0) -> None:
-        """Raise ``StreamInTheWay`` unless ``saved`` would load in place of the ``live`` stream.
+        """Test that ``saved`` would load in place of the ``live`` stream. Raises ``StreamInTheWay`` if it would not.
 
-        With ``replicas``, it is the stream of the backup. Without, it is the copy of the live stream for a rollback.
-        Raises ``RequestFailed`` if the outcome of the trial is unknown.
+        With ``replicas``, ``saved`` is the stream from the backup. Without, it is the copy of the live stream for a
+        rollback, and gets as many of its replicas as fit. If the live stream has no content to lose, only the
+        settings are tested. Raises ``RequestFailed`` if the outcome of the test is unknown.
         """
         problem = "the backup would not load" if replicas else "it could not be put back after a failure"
         try:

@@ -17,7 +17,7 @@ from symphony_doctor.backup.save.run import usable_space
 from symphony_doctor.backup.stream_copy import save_stream, write_file
 from symphony_doctor.errors import DoctorError, NotDoneError
 from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, SavedStream
-from symphony_doctor.formats.nats.api_responses import StreamInfo
+from symphony_doctor.formats.nats.api_responses import Config, StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, for_replacement, is_replacing, reopened, restoring
 from symphony_doctor.jetstream.errors import RequestFailed
@@ -42,11 +42,14 @@ async def make_way(
     save: Callable[[StreamInfo], Awaitable[int]],
     check: Callable[[StreamInfo], Awaitable[object]],
 ) -> StreamInfo | None:
-    """Close, save and delete the stream that has the name of the saved one. Return it; ``None`` if it does not exist.
+    """Delete the existing stream whose name a restore needs, after saving it. Return it; ``None`` if there is none.
 
-    The remains of an interrupted restore are deleted at once. Any other stream must be empty, unless the step allows
-    the loss of its messages. ``check`` runs while clients still use the stream, and raises an error to keep it.
-    ``save`` runs when it is closed to clients, and returns its last sequence.
+    The order protects its data:
+
+    1. ``check`` runs while clients still use the stream. It raises an error if the replacement would fail.
+    2. The stream is closed, which takes its subjects away, so that clients can add no message.
+    3. ``save`` makes a copy, and returns the copy's last sequence.
+    4. The stream is deleted, unless a client has opened it again meanwhile.
 
     Raises ``StreamInTheWay`` or ``RequestFailed``. The stream then accepts messages as before.
     """
@@ -59,23 +62,15 @@ async def make_way(
     if info is None:
         return None
     if restoring(info.config):
+        # these are the remains of an interrupted restore, which have no data of clients
         await client.delete_stream(name, info)
         return info
-    # an interrupted run can have closed the stream already
+
+    # an interrupted run can have closed the stream already, so this is its configuration when it is open
     open_config = reopened(info.config)
-    # any messages that a stream without subjects has received since the plan are copies from its origins
-    has_only_copies = step.action is RestoreAction.REPLACE_EMPTY and not open_config.get("subjects")
-    may_delete_messages = step.action is RestoreAction.REPLACE or has_only_copies
     try:
         await check(info)
-        if may_delete_messages or _is_empty(info):
-            closed_config = for_replacement(info.config)
-            # this is false for a stream that is sealed or has no subjects, which needs no closing
-            if is_replacing(closed_config):
-                info = await close_stream(client, closed_config)
-        # a client can have written just before the stream was closed
-        if not may_delete_messages and not _is_empty(info):
-            raise StreamInTheWay(f"a client has written to it since the plan. It has {info.state.messages:,} messages")
+        info = await _close_to_clients(client, info, step.action, open_config)
         saved_last_seq = await save(info)
         latest_info = await client.find_stream(name)
         is_writable = open_config.get("subjects") and not open_config.get("sealed")
@@ -86,6 +81,29 @@ async def make_way(
         await reopen(client, name)
         raise
     await client.delete_stream(name, latest_info)
+    return info
+
+
+async def _close_to_clients(
+    client: JetStream, info: StreamInfo, action: RestoreAction, open_config: Config
+) -> StreamInfo:
+    """Take the subjects away from a stream that a restore replaces, and return its state afterwards.
+
+    Raises ``StreamInTheWay`` if the stream has messages, although the plan's ``action`` does not allow their loss.
+    ``open_config`` is the configuration that the stream has when it is open to clients.
+    """
+    # any messages that a stream without subjects has received since the plan are copies from its origins
+    has_only_copies = action is RestoreAction.REPLACE_EMPTY and not open_config.get("subjects")
+    may_delete_messages = action is RestoreAction.REPLACE or has_only_copies
+    if may_delete_messages or _is_empty(info):
+        closed_config = for_replacement(info.config)
+        # a stream that is sealed or has no subjects needs no closing
+        needs_closing = is_replacing(closed_config)
+        if needs_closing:
+            info = await close_stream(client, closed_config)
+    # a client can have written just before the stream was closed
+    if not may_delete_messages and not _is_empty(info):
+        raise StreamInTheWay(f"a client has written to it since the plan. It has {info.state.messages:,} messages")
     return info
 
 
@@ -102,9 +120,11 @@ def _was_reopened(info: StreamInfo, saved_last_seq: int) -> bool:
 
 
 async def save_replaced(client: JetStream, template: Manifest, saved: SavedStream, folder: Path) -> SavedStream:
-    """Save the closed stream that has the name of ``saved`` as a separate backup. Raises ``RequestFailed``.
+    """Save the existing stream that ``saved`` will replace to ``folder``, as a complete backup of that one stream.
 
-    The copy has the configuration from before the closing. ``template`` supplies the manifest's data on the cluster.
+    The stream is closed to clients, but its copy gets the configuration from before the closing. The manifest takes
+    the facts about the cluster from ``template``. Everything is synced to the disk before the return, because the
+    stream is deleted next. Return the copy's manifest entry. Raises ``RequestFailed``.
     """
     started_at = datetime.now(UTC)
     try:
@@ -112,6 +132,7 @@ async def save_replaced(client: JetStream, template: Manifest, saved: SavedStrea
         if info is not None:
             _require_space(folder, info.state.bytes)
         copy = await save_stream(client, saved.account, saved.name, folder, "stream")
+        # a gap describes keys that the copy lacks
         if copy.gap:
             raise RequestFailed(f"cannot save the existing stream: {copy.gap}")
         copy = replace(copy, config=reopened(copy.config))

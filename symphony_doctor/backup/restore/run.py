@@ -62,7 +62,7 @@ _BATCH_BYTES: Final = 256 * 1024 * 1024
 _REFUSALS_OF_REPLICAS: Final = LIMITS_OF_TIER | {Code.INVALID_CONFIG, Code.NO_PEERS, Code.NO_RESOURCES}
 """The errors that can depend on the number of replicas."""
 
-_ATTEMPTS: Final = 3
+_MAX_ATTEMPTS: Final = 3
 LOGIN_LASTS: Final = 7 * 24 * 3600.0
 """Seconds: a server closes the connection of a user that expires."""
 
@@ -89,7 +89,10 @@ class Restore(Struct, dict=True):
     _large_upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_STREAMS_AT_ONCE))
 
     async def carry_out(self) -> Result:
-        """Restore all that the plan allows. A failure costs only the account or the stream that it concerns."""
+        """Execute the plan: push the accounts' JWTs, then restore the streams. The journal records start and end.
+
+        A failure affects only its account or stream, and is noted in the returned result.
+        """
         title = f"Restore the backup {self.backup.folder.name}"
         self.recorder.write(restore_history.RESTORE, title, phase=journals.PLANNED)
         account_steps = [step for step in self.plan.accounts if step.action.changes]
@@ -151,7 +154,11 @@ class Restore(Struct, dict=True):
         self.result.failed[name] = str(error)
 
     async def _push_jwt(self, step: AccountStep) -> None:
-        """Push a saved JWT, unless a resolver has got another one since the plan that is at least as new."""
+        """Push the saved JWT of an account to the resolvers, and note the success or the failure in the result.
+
+        Nothing is pushed if a resolver has got another JWT since the plan that is at least as new. To rule that out,
+        every server must report its JWT first.
+        """
         jwt = step.jwt
         name = self.plan.names[step.key]
         if jwt is None:
@@ -159,10 +166,12 @@ class Restore(Struct, dict=True):
         try:
             async with editing(self.system, step.key) as edit:
                 resolver_reports = await edit.read()
-                if resolver_reports.responded < max(self._running_server_count, resolver_reports.servers):
+                server_count = max(self._running_server_count, resolver_reports.servers)
+                if resolver_reports.responded < server_count:
                     raise JwtChangeError("not every server reported its JWT")  # noqa: TRY301 - reported below
                 for current in resolver_reports.jwts():
-                    if issued_at(current) >= issued_at(jwt) and current.text != jwt.text:
+                    supersedes_saved_jwt = issued_at(current) >= issued_at(jwt) and current.text != jwt.text
+                    if supersedes_saved_jwt:
                         return
                 await edit.push(jwt, resolver_reports.servers)
         except (JwtChangeError, *FAILURES) as error:
@@ -172,7 +181,10 @@ class Restore(Struct, dict=True):
             self.result.accounts.append(step.key)
 
     async def _restore_account(self, steps: Sequence[StreamStep]) -> None:
-        """Log in to one account, and restore its streams, origins first. Failures are noted in the result."""
+        """Log in to the account of the ``steps``, and restore its streams in batches, each after its origins.
+
+        If an error ends this, it is noted in the result for each stream that is not restored and has no error yet.
+        """
         account = steps[0].saved.account
         to_restore = {step.saved.key: step for step in steps if step.action.changes}
         try:
@@ -187,6 +199,7 @@ class Restore(Struct, dict=True):
                     return client
 
                 await self._clean_up_interrupted_run(client, steps)
+                # a wave has the streams whose origins are all in earlier waves
                 for wave in in_waves(to_restore, lambda key: self.plan.index.origins(to_restore[key].saved)):
                     for batch in _in_batches(to_restore[key] for key in wave):
                         await self._restore_or_roll_back(get_client, batch)
@@ -213,6 +226,7 @@ class Restore(Struct, dict=True):
         for step in steps:
             if not step.action.changes:
                 await reopen(client, step.saved.name)
+                # the stream is in use again, so no later run may roll it back to a saved copy
                 self._replaced_streams.release(step.saved.key)
 
     async def _restore_or_roll_back(self, get_client: GetClient, steps: Sequence[StreamStep]) -> None:
@@ -231,6 +245,7 @@ class Restore(Struct, dict=True):
             outcome = await self._try_roll_back(get_client, key)
             reason = self.result.failed.get(label) or str(batch_error)
             self._fail(label, ". ".join(sentence for sentence in (reason, outcome) if sentence))
+        # the run cannot continue without its journal, but the rollbacks had to come first
         if isinstance(batch_error, JournalError):
             raise batch_error
 
@@ -246,11 +261,16 @@ class Restore(Struct, dict=True):
             return f"The former stream is NOT back: {error}. To load its copy: {command}"
 
     async def _roll_back(self, get_client: GetClient, key: Key) -> str:
-        """Undo a failed restore of a stream. Return a sentence if the replaced stream had to be loaded again."""
+        """Undo the failed restore of a stream: bring back the stream that it was to replace, if there was one.
+
+        Return a sentence for the operator if that stream had to be loaded from its copy; otherwise an empty text.
+        """
         copy = await self._prepare_rollback(await get_client(), key)
         if copy is None:
+            # nothing has to be loaded, now or by a later run
             self._replaced_streams.release(key)
             return ""
+        # a failure of the journal must not prevent the rollback
         with suppress(JournalError):
             self._record_begun([key])
         # Try each count twice, because an election can spoil an upload. Fewer replicas help if a node has failed. The
@@ -263,24 +283,27 @@ class Restore(Struct, dict=True):
         return await self._load_rollback_copy(await get_client(), copy, original_replicas)
 
     async def _prepare_rollback(self, client: JetStream, key: Key) -> RollbackCopy | None:
-        """Clean up after a failed restore. Return the copy of the replaced stream if it has to be loaded again.
+        """Clean up after the failed restore of a stream. Return the copy of the replaced stream if that must be loaded.
 
-        Return ``None`` if no copy was saved, if the stream still exists and is reopened, or if it was empty and a
-        client has created it again.
+        Return ``None`` if nothing must be loaded: no stream was replaced; or the stream still exists, and is opened to
+        clients again here; or it was empty, and a client has created it again.
         """
         _, name = key
         copy = self._replaced_streams.rollback_copy(key, self.backup)
-        if key not in self._cleared:
-            # this run has not freed the name, so the replaced stream may still exist, and only be closed
+        has_freed_name = key in self._cleared
+        if not has_freed_name:
             if copy is None:
                 return None
+            # the stream was saved, but may still exist, and only be closed to clients
             info = await client.find_stream(name)
-            if info and not restoring(info.config):
+            still_exists = info and not restoring(info.config)
+            if still_exists:
                 await reopen(client, name)
                 return None
             return copy
 
         if copy is not None and copy.stream.messages:
+            # the loading of the copy removes the remains of the failed upload
             return copy
         await free_name(client, name)  # removes only the remains of the failed upload
         if copy is None:
@@ -290,29 +313,34 @@ class Restore(Struct, dict=True):
         return None if created_by_client else copy
 
     async def _load_rollback_copy(self, client: JetStream, copy: RollbackCopy, replicas: int) -> str:
-        """Load and open the copy of a replaced stream. Return a sentence on the outcome, with any differences."""
+        """Bring back a replaced stream after a failed restore: load its saved ``copy``, and open it to clients.
+
+        Unlike in a restore, differences from the copy do not make this fail. Return a sentence for the operator that
+        has the counts and names such differences.
+        """
         stream = copy.stream
         loader = Loader(client.for_new_streams(), copy.backup, self.plan.version, sourced=self._following.sourced)
-        # if a client takes the name meanwhile, this saves and deletes its stream
-        clear_name = partial(
-            self._replaced_streams.clear, loader, StreamStep(stream, RestoreAction.REPLACE), is_first=False
-        )
-        await free_name(client, stream.name)
+        # if a client takes the name meanwhile, ``clear_name`` saves and deletes its stream
+        replacement = StreamStep(stream, RestoreAction.REPLACE)
+        clear_name = partial(self._replaced_streams.clear, loader, replacement, is_first=False)
+        await free_name(client, stream.name)  # removes the remains of the failed upload
         notes = []
         try:
             # the streams that source this one must keep their positions in it
             await self._following.move_sources(stream)
         except FAILURES as error:
             notes.append(str(error))
-        # this waits until all servers have learned that the room is free
+        # the result is not needed: the call waits until all servers have learned that the room is free
         await read_full(client, None, has_changed=True)
-        # a damaged stream counts more messages than it has, so the count must not be enforced
+
+        # a damaged stream counts more messages than it has, so the loader must not require the saved count
         without_count = replace(stream, messages=0, fingerprint="", check="blocks")
         loaded = await loader.load(without_count, replicas, clear_name)
 
         # compare the replicas with the loaded state; asking each server needs the system account's connection
         servers = None if self.system.is_closed else Servers(self.system, self._running_server_count)
-        differences = await Ledger(client, servers).compare(Record(stream.account, (loaded.expected,)), {})
+        expected = Record(stream.account, (loaded.expected,))
+        differences = await Ledger(client, servers).compare(expected, {})
         notes += [difference.text for difference in differences if difference.stream]
         notes += await self._open(client, loaded)
 
@@ -322,19 +350,20 @@ class Restore(Struct, dict=True):
         return "; ".join((outcome, *notes))
 
     async def _restore_batch(self, client: JetStream, steps: Sequence[StreamStep]) -> None:
-        """Load streams of one account, compare every replica with the backup, and only then open them to clients.
+        """Load some streams of one account, compare every replica with the backup, and only then open them to clients.
 
-        A stream that fails to load or differs is tried again, up to ``_ATTEMPTS`` times in all. The called methods note
-        each failure in the result, and ``_load`` drops a stream from ``pending`` if a retry is pointless.
+        A stream that fails to load or differs is tried again, up to ``_MAX_ATTEMPTS`` times in all. The called
+        methods note each failure in the result.
         """
         account = steps[0].saved.account
         ledger = Ledger(client, Servers(self.system, self._running_server_count))
         pending = {step.saved.name: step for step in steps}
-        for _ in range(_ATTEMPTS):
+        for _ in range(_MAX_ATTEMPTS):
             if not pending:
                 return
             self.system.require_open("cannot compare the replicas")
             names_in_use = await self._claim_names(client, account, pending)
+            # ``_load`` returns ``None`` after a failure, and drops the stream from ``pending`` if a retry is pointless
             outcomes = await for_each(partial(self._load, client, pending, names_in_use), pending)
             loaded_streams = [loaded for loaded in outcomes if loaded is not None]
             if not loaded_streams:
@@ -365,22 +394,23 @@ class Restore(Struct, dict=True):
         return [loaded for loaded in streams if loaded.saved.name not in differing_names]
 
     async def _claim_names(self, client: JetStream, account: str, names: Collection[str]) -> set[str]:
-        """Record the start of an upload for each stream name that is free. Return the names that are in use.
+        """Return those stream ``names`` that are in use in an account. For each other, record that its upload begins.
 
-        An upload that was given up can leave its name assigned, without a stream on any server (jetstream_cluster.go,
-        ``processStreamAssignmentResults``). Such a name of an earlier upload is freed here.
+        An upload that was given up can leave its name assigned, without a stream on any server
+        (jetstream_cluster.go, ``processStreamAssignmentResults``). If the doctor has begun such an upload, and every
+        server confirms that it has no such stream, the name is freed here.
         """
         names_in_use = set(await client.stream_names()).intersection(names)
         # the uploads that earlier runs and this run have begun
         begun_uploads = self.history.begun | self._cleared
-        suspects = {name for name in names_in_use if (account, name) in begun_uploads}
-        if suspects:
+        names_of_uploads = {name for name in names_in_use if (account, name) in begun_uploads}
+        if names_of_uploads:
             await asyncio.sleep(GIVEN_UP)  # until the server has abandoned an interrupted upload
             streams_by_server = await Servers(self.system, len(self.cluster.nodes)).streams(account)
             has_every_server_responded = len(streams_by_server) == len(self.cluster.nodes)
             if has_every_server_responded:
                 stored_names = {stream.name for stream in chain.from_iterable(streams_by_server.values())}
-                orphaned_names = suspects - stored_names
+                orphaned_names = names_of_uploads - stored_names
                 await for_each(client.delete_stream, orphaned_names)
                 names_in_use -= orphaned_names
         self._record_begun([(account, name) for name in names if name not in names_in_use])
@@ -401,18 +431,19 @@ class Restore(Struct, dict=True):
         """Return the journal entry that records a stream as completely loaded."""
         account, name = loaded.saved.key
         title = f"Restore stream {self.plan.label((account, name))}"
-        words = f"{loaded.messages:,} messages"
+        outcome = f"{loaded.messages:,} messages"
         return self.recorder.entry(
-            restore_history.STREAM, title, words=words, account=account, stream=name, complete=loaded.loaded_at
+            restore_history.STREAM, title, words=outcome, account=account, stream=name, complete=loaded.loaded_at
         )
 
     async def _load(
         self, client: JetStream, pending: dict[str, StreamStep], names_in_use: set[str], name: str
     ) -> Loaded | None:
-        """Restore one stream, and leave it closed. After a failure, note it in the result and return ``None``.
+        """Load the stream ``name`` from the backup, and leave it closed to clients. Return ``None`` after a failure.
 
-        If a retry would fail in the same way, the stream is also removed from ``pending``, which has the steps by
-        stream name. If the name is among ``names_in_use``, the existing stream is first saved and deleted.
+        If the name is among ``names_in_use``, the existing stream is first saved and deleted. A failure is noted in
+        the result. ``pending`` has the steps that remain to be tried, by stream name; the stream is removed from it
+        if a retry would fail in the same way.
         """
         step = pending[name]
         label = self.plan.label(step.saved.key)
@@ -421,7 +452,9 @@ class Restore(Struct, dict=True):
 
         async def clear_name() -> None:
             """Save and delete the existing stream of that name, and record that the upload begins."""
-            await self._replaced_streams.clear(loader, step, is_first=step.saved.key not in self._cleared)
+            # if this run has freed the name before, a client has created the stream since
+            is_first = step.saved.key not in self._cleared
+            await self._replaced_streams.clear(loader, step, is_first=is_first)
             self._record_begun([step.saved.key])
 
         slots = self._large_upload_slots if step.saved.bytes > _LARGE_STREAM_BYTES else self._upload_slots
@@ -429,6 +462,7 @@ class Restore(Struct, dict=True):
             async with slots:
                 if name in names_in_use:
                     await clear_name()
+                # the streams that source this one must keep their positions in it
                 await self._following.move_sources(step.saved)
                 return await _load_with_any_replicas(loader, step, clear_name)
         except StreamInTheWay as error:
@@ -483,9 +517,10 @@ class Restore(Struct, dict=True):
 
 
 async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear_name: MakeWay) -> Loaded:
-    """Load a stream with the planned replicas. If the servers refuse them, a missing stream comes back with fewer.
+    """Load a stream from the backup with its planned replica count, or else with the next lower one that is accepted.
 
-    The replacement of an existing stream fails instead. ``clear_name`` is called whenever the stream's name is taken.
+    Only a stream that the cluster lacks falls back to fewer replicas, and then gets a note with the reason. The
+    replacement of an existing stream fails instead. ``clear_name`` is called whenever the stream's name is taken.
     """
     is_missing = step.existing is None or restoring(step.existing.config)
     replicas = step.replicas
@@ -494,6 +529,7 @@ async def _load_with_any_replicas(loader: Loader, step: StreamStep, clear_name: 
         try:
             loaded = await loader.load(step.saved, replicas, clear_name)
         except RequestFailed as error:
+            # this is 0 if no lower count is possible
             replicas = fewer_replicas(step.saved, replicas)
             can_retry = is_missing and replicas and error.code in _REFUSALS_OF_REPLICAS
             if not can_retry:
@@ -514,10 +550,10 @@ def upload_size(saved: SavedStream) -> int:
 
 
 def _in_batches(steps: Iterable[StreamStep]) -> Iterator[list[StreamStep]]:
-    """Group steps into batches of limited count and size.
+    """Yield the steps of a restore in batches, which are limited in their number of streams and in their bytes.
 
-    Each replacement of a stream with content comes first and alone, so that no other stream takes the room that its
-    rollback needs. Those that free the most room lead.
+    A step that replaces a stream with content forms a batch of its own, so that no other stream takes the room that
+    its rollback needs. Those steps come first, beginning with the one that frees the most room.
     """
     batch: list[StreamStep] = []
     for step in sorted(steps, key=_added_bytes):

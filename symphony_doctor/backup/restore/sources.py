@@ -80,9 +80,10 @@ def may_lag(info: StreamInfo, index: int) -> bool:
 
 
 async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
-    """Return the origin's sequence that each source has reached; 0 if unknown.
+    """Return the position of each source of a stream: the origin's sequence up to which it has copied; 0 if unknown.
 
-    Only NATS 2.15 reports it. Otherwise, a source that has caught up with an origin in its account is at its end.
+    Only NATS 2.15 and later report it. On an older server, a source that has caught up with an origin in the same
+    account is at that origin's last sequence.
     """
     sequences = []
     for index, state in enumerate(_source_states(info)):
@@ -99,9 +100,11 @@ async def positions(client: JetStream, info: StreamInfo) -> tuple[int, ...]:
 
 
 async def last_copied(client: JetStream, stream: str, sources: Sequence[Config]) -> list[LastCopied]:
-    """Return the last message that a stream stores from each of its sources.
+    """Find the last message that a stream stores from each of its ``sources``, and return them in the same order.
 
-    Reads the stream backwards, in growing batches, until it has seen every source. Raises ``RequestFailed``.
+    A header of each copied message names its source and its sequence in the origin. The stream is read backwards, in
+    growing batches, until every source was seen. A source without a message gets the sequence 0. Raises
+    ``RequestFailed``.
     """
     info = await client.stream(stream)
     source_ids = [_index_name(source) for source in sources]
@@ -114,9 +117,11 @@ async def last_copied(client: JetStream, stream: str, sources: Sequence[Config])
         for message in await for_each(partial(client.message, stream), sequences):
             header = _SOURCE_HEADER.search(message.hdrs) if message else None
             if header is None:
+                # the message is deleted, or was not copied from a source
                 continue
             origin, origin_seq, filters, destinations, creation_time = header.groups()
             source_id = tuple(part.decode("utf-8", "replace") for part in (origin, filters, destinations))
+            # the first message that is seen from a source is its last one
             last_by_source.setdefault(source_id, LastCopied(int(origin_seq), bool(creation_time)))
         next_seq -= batch_size
         batch_size = min(_MAX_BATCH_MESSAGES, 2 * batch_size)
@@ -124,29 +129,41 @@ async def last_copied(client: JetStream, stream: str, sources: Sequence[Config])
 
 
 def with_equivalent_filters(source: Config, start_time: str) -> Config:
-    """Return a source that copies the same subjects through other filters, and begins at ``start_time``.
+    """Return a source that copies the same subjects through differently written filters, and begins at ``start_time``.
 
-    A server identifies a source by its filters, so it takes no position from the messages that are already stored.
+    A server identifies a source by its filters. So it takes the result for a new source, and does not resume after the
+    messages that the stream already stores from the old one.
     """
-    *transforms, last_transform = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
+    all_transforms = source.get("subject_transforms") or [{"src": source.get("filter_subject")}]
+    # it suffices to rewrite the last filter
+    *transforms, last_transform = all_transforms
     subject = last_transform.get("src") or ">"
-    destination = last_transform.get("dest", "")
     if subject.endswith(">"):
-        # "a.>" equals "a.*" together with "a.*.>"
-        wildcard_number = subject.split(".").count("*") + 1
-        new_subject = f"{subject[:-1]}*"
-        new_destination = destination[:-1] + "{{wildcard(" + str(wildcard_number) + ")}}"
-        for suffix in ("", ".>"):
-            transform = {"src": new_subject + suffix, "dest": ""}
-            if destination:
-                transform["dest"] = new_destination + suffix
-            transforms.append(transform)
+        transforms += _split_full_wildcard(subject, last_transform.get("dest", ""))
     else:
         # this filter cannot be split, so add one that matches no message
         unused_filter = {"src": f"_symphony_doctor.{len(transforms)}.{subject}", "dest": ""}
         transforms += [last_transform, unused_filter]
     settings = {key: value for key, value in source.items() if key not in {"filter_subject", "opt_start_seq"}}
     return {**settings, "subject_transforms": transforms, "opt_start_time": start_time}
+
+
+def _split_full_wildcard(subject: str, destination: str) -> list[dict[str, str]]:
+    """Return two subject transforms that together equal one whose ``subject`` ends with ``>``.
+
+    ``a.>`` becomes ``a.*`` and ``a.*.>``. The ``destination`` ends with ``>`` too, or is empty for a plain filter.
+    """
+    new_subject = subject.removesuffix(">") + "*"
+    # a destination refers to each ``*`` of the subject by its number
+    wildcard_number = subject.split(".").count("*") + 1
+    new_destination = destination[:-1] + "{{wildcard(" + str(wildcard_number) + ")}}"
+    transforms = []
+    for suffix in ("", ".>"):
+        transform = {"src": new_subject + suffix, "dest": ""}
+        if destination:
+            transform["dest"] = new_destination + suffix
+        transforms.append(transform)
+    return transforms
 
 
 def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
@@ -161,16 +178,20 @@ def with_starts(config: Config, starts: Mapping[int, int]) -> Config:
 
 
 async def remove_starts(client: JetStream, config: Config, starts: Mapping[int, int], *, is_new_server: bool) -> Config:
-    """Wait until sources have used their start sequences, and remove those from the stream. Return its configuration.
+    """Wait until the sources of a stream have used their temporary start sequences, and then remove those.
 
-    ``starts`` is by the index of a source, and ``config`` is without them. The wait also ends at a timeout, or if the
-    remaining sources are idle twice in a row. NATS 2.15 (``is_new_server``) needs a start until a message arrives, so
-    there an unreached one stays. An older server would go back to it whenever the stream is empty.
+    ``starts`` has the sequences by the index of a source, and ``config`` is the stream's configuration without them.
+    The wait also ends at a timeout, or if the remaining sources have nothing to copy twice in a row.
+
+    NATS 2.15 (``is_new_server``) needs a start until a message arrives, so there an unreached one stays. An older
+    server would go back to it whenever the stream is empty, so there all are removed. Return the configuration that
+    was set.
     """
     unreached = dict(starts)
     was_idle = False
     async for _ in poll(_CONTACT_SECONDS, 2 * _POLL_SECONDS):
-        states = _source_states(await client.stream(config["name"]))
+        info = await client.stream(config["name"])
+        states = _source_states(info)
         unreached = {}
         for index, state in enumerate(states):
             if state.get("seq", 0) < starts.get(index, 0):
@@ -188,13 +209,14 @@ async def remove_starts(client: JetStream, config: Config, starts: Mapping[int, 
 
 
 async def wait_until_filled(client: JetStream, mirror: str, last_seq: int, min_messages: int = 0) -> None:
-    """Wait until a new mirror reaches ``last_seq``, or has caught up with at least ``min_messages``.
+    """Wait until a newly created mirror has copied its origin up to the sequence ``last_seq``.
 
-    Raises ``RequestFailed`` if it makes no progress for too long.
+    The wait also ends if the mirror has had nothing to copy for a while, and has at least ``min_messages``. Raises
+    ``RequestFailed`` if it makes no progress for too long.
     """
     copied_seq = -1
     last_busy_at = 0.0
-    # the time limit comes from ``extend``: the first pass always counts as progress
+    # the loop starts without any time, and each progress extends it; the first pass always counts as progress
     async for attempt in poll(0, _POLL_SECONDS):
         info = await client.stream(mirror)
         has_progressed = info.state.last_seq > copied_seq

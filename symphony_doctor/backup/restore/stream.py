@@ -35,7 +35,7 @@ SUBJECTS: Final = ("$JS.API.>", "$JS.SNAPSHOT.>", "$JS.ACK.>", "_symphony_doctor
 LIMITS_OF_TIER: Final = NO_ROOM | {Code.NO_TIER, Code.MAX_BYTES_REQUIRED, Code.MAX_BYTES_EXCEEDED}
 """Errors of an account that has no tier for one replica, or no room in it."""
 
-_ATTEMPTS: Final = 10
+_MAX_ATTEMPTS: Final = 10
 """A name can be taken by a client, or for 5 s by a restore that the server has yet to abandon."""
 
 _SERVE_SECONDS: Final = 30.0
@@ -86,9 +86,10 @@ class Loader(Struct, frozen=True):
     """the streams that are a source of another one"""
 
     async def load(self, saved: SavedStream, replicas: int, make_way: MakeWay) -> Loaded:
-        """Restore a stream with its consumers and replicas, and leave it closed to clients.
+        """Restore a saved stream with its consumers and ``replicas``, check its counts, and leave it closed to clients.
 
-        ``make_way`` is called whenever its name is taken. Raises ``RequestFailed``.
+        The result has the configuration that opens the stream, and the state that the caller should find on each
+        replica first. ``make_way`` is called whenever the stream's name is taken. Raises ``RequestFailed``.
         """
         open_config = {**reopened(saved.config), "num_replicas": replicas}
         uploaded, current_replicas = await self._upload_within_limits(saved, replicas, make_way)
@@ -138,16 +139,16 @@ class Loader(Struct, frozen=True):
         )
 
     def _upload_replicas(self, saved: SavedStream, replicas: int) -> int:
-        """Return the replica count for an upload: 1 if the final count, ``replicas``, is unsafe and can be avoided.
+        """Return the replica count with which a stream is uploaded: 1 where that is safer, else its final ``replicas``.
 
-        Without the ``RESTORE_ELECTION_GUARD``, an empty replica can win an election during the upload. The server that
-        receives the archive can then crash (jetstream_cluster.go, ``monitorStream``). So it starts alone, and the
-        others copy from it. Before 2.15, messages that are published again must not enter a Raft log either: a replica
-        that restarts would apply them without the transform of their subjects.
+        The caller adds the other replicas after the upload. There are three reasons to start with one:
 
-        From 2.15.1 on, only the streams that others source (``sourced``) start alone. The leader of a replicated upload
-        has its own creation time until it restarts. A stream that sources it then takes it for a new stream, and copies
-        all messages again. A single replica gets the right time.
+        - Without the ``RESTORE_ELECTION_GUARD`` of NATS 2.15.1, an empty replica can win an election during the upload.
+          The server that receives the archive can then crash (jetstream_cluster.go, ``monitorStream``).
+        - Before 2.15, messages that are published again must not enter a Raft log. A replica that restarts would apply
+          them without the transform of their subjects.
+        - The leader of a replicated upload has a creation time of its own until it restarts. A stream that sources this
+          one (``sourced``) then takes it for a new stream, and copies all messages again.
         """
         # such a stream has no archive, and is only created
         if saved.method == "definition":
@@ -162,20 +163,24 @@ class Loader(Struct, frozen=True):
         return 1
 
     def upload_options(self, saved: SavedStream, replicas: int) -> Iterator[UploadOptions]:
-        """Yield the options to try for an upload, the best first. The later ones need less room, or another tier.
+        """Yield the configurations with which to try a stream's upload, until the account's limits accept one.
 
-        The replica counts are the safest one, the final one (``replicas``), and the fewest possible. Each is tried with
-        the saved limits first, and then with variants for which the server reserves less storage.
+        The replica counts are the safest one, the final one (``replicas``), and the fewest possible. Each is tried
+        with the saved limits first, and then with variants for which the server reserves less storage.
         """
-        consumer_count = max(len(saved.consumers), self.head(saved).state.get("consumer_count", 0))
+        consumers_in_archive = self.head(saved).state.get("consumer_count", 0)
+        consumer_count = max(len(saved.consumers), consumers_in_archive)
+        # the stream is uploaded without its subjects, so that clients cannot write to it until it is verified
         closed_config = for_restore(reopened(saved.config), backup_id(self.backup.manifest), consumer_count)
         can_start_alone = saved.archive and consumer_replicas(saved) <= 1
         fewest_replicas = 1 if can_start_alone else replicas
-        replica_counts = dict.fromkeys((self._upload_replicas(saved, replicas), replicas, fewest_replicas))
-        for count in replica_counts:
+        safest_replicas = self._upload_replicas(saved, replicas)
+        distinct_counts = dict.fromkeys((safest_replicas, replicas, fewest_replicas))
+        for count in distinct_counts:
             config = {**closed_config, "num_replicas": count}
             yield UploadOptions(config)
 
+            # 0 unless the archive is a tar file, as from a server before NATS 2.15
             tar_size = self.unpacked_size(saved)
             max_bytes = config.get("max_bytes", -1)
             if not tar_size:
@@ -235,7 +240,7 @@ class Loader(Struct, frozen=True):
                 refusals.append(error)
             else:
                 return info, options.config["num_replicas"]
-        # a lack of room is the most useful reason to report
+        # all options were refused; a lack of room is the most useful reason to report
         for refusal in refusals:
             if refusal.code in NO_ROOM:
                 raise refusal
@@ -244,7 +249,7 @@ class Loader(Struct, frozen=True):
     async def _upload_when_free(self, saved: SavedStream, options: UploadOptions, make_way: MakeWay) -> StreamInfo:
         """Upload a stream. While its name is taken, call ``make_way`` and retry; the last attempt raises that error."""
         async for attempt in poll():
-            if attempt.count == _ATTEMPTS:
+            if attempt.count == _MAX_ATTEMPTS:
                 break
             with ignoring(*NAME_TAKEN):
                 return await self._upload(saved, options)

@@ -47,10 +47,11 @@ def _group_by_reason(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
 
 
 def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str, verb: str = "") -> str:
-    """Rewrite the ``typed`` command line so that it uses ``folder`` instead of ``backup``, and confirms no loss.
+    """Return the operator's ``typed`` command line, rewritten to use the backup in ``folder`` instead of ``backup``.
 
-    A ``selection`` replaces the options that select accounts and streams. A ``verb`` replaces the subcommand. The
-    backup's path, ``--at`` and ``--yes-destructive`` are always dropped.
+    A plan offers such commands for the next step. A ``selection`` replaces the options that select accounts and
+    streams, and a ``verb`` replaces the subcommand. ``--at`` is always dropped, and so is ``--yes-destructive``, so
+    that the new command confirms no loss.
     """
     dropped_options = {"--at", "--yes-destructive"}
     if selection:
@@ -65,8 +66,10 @@ def retyped(typed: Sequence[str], backup: Backup, folder: Path, *selection: str,
         if Path(argument) in backup_paths and previous not in _OPTIONS_WITH_NAMES:
             continue
         option, _, _ = argument.partition("=")
+        # an option's value follows it after "=", or as the next argument
         if option in dropped_options or previous in dropped_options:
             continue
+        # this option selects accounts too
         if selection and argument == "--deleted-accounts":
             continue
         kept_arguments.append(argument)
@@ -94,7 +97,11 @@ def _account_lines(plan: RestorePlan) -> Iterator[str]:
 
 
 def _stream_lines(plan: RestorePlan) -> Iterator[str]:
-    """Yield the lines on the streams that the plan restores, replaces and keeps."""
+    """Yield the lines of a plan on its streams: first all that it restores, then the special cases among them.
+
+    These are the streams with fewer replicas, the rebuilt mirrors, and the existing streams that are replaced. The
+    streams that stay as they are come last.
+    """
 
     def names_line(steps: Iterable[StreamStep]) -> str:
         labels = [plan.label(step.saved.key) for step in steps]
@@ -109,11 +116,11 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
         yield names_line(restored)
 
     # a stream that is restored has a reason only if its replica count differs from the policy
-    if reduced := [step for step in restored if step.reason]:
+    reduced = [step for step in restored if step.reason]
+    if reduced:
         yield f"Give {plural(len(reduced), 'stream')} fewer replicas:"
-        yield from _group_by_reason(
-            (f"{plan.label(step.saved.key)} ({step.replicas})", step.reason) for step in reduced
-        )
+        reasons = [(f"{plan.label(step.saved.key)} ({step.replicas})", step.reason) for step in reduced]
+        yield from _group_by_reason(reasons)
 
     mirrors = [step for step in restored if step.saved.key in plan.mirrors]
     if mirrors:
@@ -121,13 +128,15 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
         yield names_line(mirrors)
 
     # users' mirrors of system buckets get REPLACE_EMPTY to skip saving them, so do not list them as empty
-    views = {step.saved.key for step in mirrors if step.action is RestoreAction.REPLACE_EMPTY}
-    for action, title in (
-        (RestoreAction.REPLACE_EMPTY, "Of these, replace {} without messages:"),
-        (RestoreAction.REPLACE, "Of these, save and then replace {} with {:,} messages:"),
-        (RestoreAction.KEEP, "Keep {}:"),
-    ):
-        if steps := [step for step in plan.streams if step.action is action and step.saved.key not in views]:
+    unsaved_mirrors = {step.saved.key for step in mirrors if step.action is RestoreAction.REPLACE_EMPTY}
+    title_by_action = {
+        RestoreAction.REPLACE_EMPTY: "Of these, replace {} without messages:",
+        RestoreAction.REPLACE: "Of these, save and then replace {} with {:,} messages:",
+        RestoreAction.KEEP: "Keep {}:",
+    }
+    for action, title in title_by_action.items():
+        steps = [step for step in plan.streams if step.action is action and step.saved.key not in unsaved_mirrors]
+        if steps:
             messages = sum(step.existing.messages for step in steps if step.existing)
             yield title.format(plural(len(steps), "existing stream"), messages)
             yield names_line(steps)
@@ -181,7 +190,7 @@ class _Offers(Struct, frozen=True):
             yield from self._offer_replacement(unconfirmed)
 
     def _offer_diff(self) -> Iterator[str]:
-        """Name the kept streams that may have lost data, and offer ``backup diff`` for the buckets among them."""
+        """Name the existing streams that stay but may have lost data, and offer ``backup diff`` for the buckets."""
         streams = [step.saved for step in self.plan.streams if step.may_lack_data and step.action is RestoreAction.KEEP]
         if not streams:
             return
@@ -218,10 +227,14 @@ class _Offers(Struct, frozen=True):
         yield from _group_by_reason(reasons)
 
     def _offer_key_restore(self) -> Iterator[str]:
-        """Offer ``--missing`` as the alternative to replacing a bucket that clients have written to."""
+        """Offer a command with ``--missing`` instead of the replacement of buckets that clients have written to.
+
+        That command brings back only the deleted keys, so the newer values of clients stay.
+        """
         buckets = []
         for step in self.plan.streams:
-            if step.action not in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}:
+            is_unconfirmed_replacement = step.action in {RestoreAction.UNCONFIRMED, RestoreAction.REPLACE_EMPTY}
+            if not is_unconfirmed_replacement:
                 continue
             # ``RECREATED`` marks the buckets that Symphony itself has created on new nodes
             is_in_use = step.existing and step.existing.last and step.confirm_with != RECREATED
@@ -293,6 +306,7 @@ def _replaced_stream_lines(backup: Backup, plan: RestorePlan, result: Result, ty
     if len(copies) > _MAX_LISTED_COPIES:
         yield f"{doctor_command('fix log')} lists {len(copies) - _MAX_LISTED_COPIES} more."
 
+    # one command serves as an example; a stream's first folder has it as it was before the restore
     for key, folders in result.copies.items():
         if key in result.restored:
             _, name = key
@@ -316,7 +330,11 @@ def _summary_line(result: Result) -> str:
 
 
 def document(backup: Backup, plan: RestorePlan, result: Result | None) -> dict[str, Any]:
-    """Return plan and result for ``--json``. Without a result, nothing was changed."""
+    """Return the plan and the result of a restore for ``--json``. ``result`` is ``None`` if the plan was not applied.
+
+    The restore is ``complete`` if the plan covers all that was selected, nothing has failed, and no change is left
+    to apply.
+    """
     is_applied = result is not None
     if result is None:
         result = Result()

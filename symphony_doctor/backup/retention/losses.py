@@ -41,7 +41,7 @@ class ExpectedStreams(Struct, frozen=True):
     unlisted: Collection[str] = ()
 
 
-class _Content:
+class _StreamAtRisk:
     """A saved stream, and how much of it the copies that were compared so far lack."""
 
     def __init__(self, backup: Backup, saved: SavedStream) -> None:
@@ -64,10 +64,10 @@ class _Content:
         return self._has_copy and 2 * self._lost <= self._total
 
     def compare(self, other: Backup, copy: SavedStream) -> None:
-        """Lower the loss by the stream's ``copy`` in another backup: by key if both can be read, else by count.
+        """Reduce the stream's loss by the content of its ``copy`` in an ``other`` backup.
 
-        The loss, ``_lost``, counts the keys or messages that only this backup has. ``_keys`` holds those keys, if
-        known.
+        The loss, ``_lost``, is the number of keys or messages that no other backup has. If the keys of both copies
+        can be read, they are compared by name. Otherwise, only their numbers are compared.
         """
         self._has_copy = True
         if _content_signature(copy) == _content_signature(self.saved):
@@ -129,32 +129,35 @@ class _Content:
         self._lost = self._total
 
 
-def losses_of(folder: Path, kept: Collection[Path]) -> list[Loss]:
-    """Return the data that the removal of the backup in ``folder`` loses, if the ``kept`` backups stay."""
-    return [content.as_loss() for content in _uncovered_streams(folder, kept)]
+def losses_of(folder: Path, remaining_folders: Collection[Path]) -> list[Loss]:
+    """Return the data that is lost if the backup in ``folder`` is removed, and only the ``remaining_folders`` stay."""
+    return [stream.as_loss() for stream in _uncovered_streams(folder, remaining_folders)]
 
 
 def expected_losses(
-    folder: Path, kept: Collection[Path], newest: Path, expected_streams: ExpectedStreams
+    folder: Path, remaining_folders: Collection[Path], newest: Path, expected_streams: ExpectedStreams
 ) -> list[Loss]:
-    """Predict the data that the removal of ``folder`` loses, if the ``kept`` backups stay and the next one is saved.
+    """Predict the data that is lost if the backup in ``folder`` is removed after the next backup has been saved.
 
-    The streams that the kept backups do not cover are first compared with the message counts that the next backup is
-    expected to have. Counts do not show deleted keys, so a second comparison uses the ``newest`` existing backup in
-    place of the next one. If both find a loss in a stream, the first is reported.
+    The backups in ``remaining_folders`` stay. A stream is at risk if they have no copy of it, or less than half of
+    its content. The next backup does not exist yet, so it is estimated in two ways. The first uses the message
+    counts in ``expected_streams``. Counts do not show deleted keys, so the second uses the ``newest`` existing
+    backup in its place. If both find a loss in a stream, the first is reported.
     """
     losses = {}
-    uncovered = _uncovered_streams(folder, kept)
-    for content in uncovered:
-        key = content.saved.key
+    uncovered = _uncovered_streams(folder, remaining_folders)
+    # first estimate: the expected message counts
+    for stream in uncovered:
+        key = stream.saved.key
         if key in expected_streams.messages:
-            content.compare_count(expected_streams.messages[key])
+            stream.compare_count(expected_streams.messages[key])
         # the streams of an unlisted account are not all known, so the next backup may still have this one
-        is_unknown = key not in expected_streams.messages and content.saved.account in expected_streams.unlisted
-        if not (content.is_covered or is_unknown):
-            losses[key] = content.as_loss()
+        is_unknown = key not in expected_streams.messages and stream.saved.account in expected_streams.unlisted
+        if not (stream.is_covered or is_unknown):
+            losses[key] = stream.as_loss()
+    # second estimate: the content of the newest backup
     if uncovered and folder != newest:
-        for loss in losses_of(folder, {*kept, newest}):
+        for loss in losses_of(folder, {*remaining_folders, newest}):
             # no other existing backup has the stream, but the next one will
             will_have_copy = loss.is_only_copy and loss.key in expected_streams.messages
             if not will_have_copy:
@@ -162,21 +165,27 @@ def expected_losses(
     return list(losses.values())
 
 
-def _uncovered_streams(folder: Path, kept: Collection[Path]) -> list[_Content]:
-    """Return the streams in ``folder`` of which the ``kept`` backups have no copy, or less than half of the content."""
+def _uncovered_streams(folder: Path, remaining_folders: Collection[Path]) -> list[_StreamAtRisk]:
+    """Return the streams that would lose much if the backup in ``folder`` were removed, each with its loss so far.
+
+    These are the streams of which the backups in ``remaining_folders`` have no copy, or less than half of the keys
+    or messages. The list is empty if ``folder`` has no usable backup.
+    """
     backup = describe(folder).backup
     if backup is None:
         return []
-    uncovered = {saved.key: _Content(backup, saved) for saved in backup.manifest.streams if saved.files}
-    for other in _nearest_first(folder, kept):
+    uncovered = {saved.key: _StreamAtRisk(backup, saved) for saved in backup.manifest.streams if saved.files}
+    for other in _nearest_first(folder, remaining_folders):
         for copy in other.manifest.streams:
-            content = uncovered.get(copy.key)
-            if content is None:
+            stream = uncovered.get(copy.key)
+            if stream is None:
+                # this backup does not have the stream, or a nearer one covers it already
                 continue
-            if copy.archive is None or not other.has(copy.archive):
+            has_archive = copy.archive is not None and other.has(copy.archive)
+            if not has_archive:
                 continue
-            content.compare(other, copy)
-            if content.is_covered:
+            stream.compare(other, copy)
+            if stream.is_covered:
                 del uncovered[copy.key]
         if not uncovered:
             break

@@ -32,9 +32,11 @@ class Retention(Struct, frozen=True):
         return f"all backups but: {', '.join(counts)}"
 
     def kept(self, times: Mapping[Path, datetime]) -> Iterator[Path]:
-        """Yield the folders that each rule keeps, so some repeatedly. ``times`` has their start times, newest first.
+        """Yield the backup folders that the keep options retain, once for each rule that retains them.
 
-        Each rule keeps its first ``count`` candidates: all backups, or the newest of each day, ISO week or month.
+        ``times`` has the start time of each backup, the newest first. Each rule retains its first ``count``
+        candidates: all backups, or the newest of each day, ISO week or month. A rule with too few candidates also
+        retains the oldest backup.
         """
         if not times:
             return
@@ -47,7 +49,6 @@ class Retention(Struct, frozen=True):
             (self.monthly, _newest_of_each_period(times, "%Y%m")),
         )
         for count, candidates in rules:
-            # a rule that has a count left also keeps the oldest backup
             for position, folder in enumerate([*candidates, oldest]):
                 if position < count:
                     yield folder
@@ -88,36 +89,40 @@ def plan_removal(directory: Path, keep: Retention, new: Manifest, expected_strea
     existing = _backups_of_cluster(directory, new)
     # the new backup has no folder yet, so ``directory`` stands in for it
     staying = _folders_to_keep([_summary(directory, new), *existing], keep, is_new_whole=new.is_whole)
-    folders = [backup.folder for backup in existing if backup.folder not in staying]
-    kept = [backup.folder for backup in existing if backup.folder in staying]
+    folders_to_remove = [backup.folder for backup in existing if backup.folder not in staying]
+    remaining_folders = [backup.folder for backup in existing if backup.folder in staying]
     losses = []
-    for folder in folders:
-        losses += expected_losses(folder, kept, newest=existing[0].folder, expected_streams=expected_streams)
-    return Removal(folders, losses)
+    for folder in folders_to_remove:
+        losses += expected_losses(
+            folder, remaining_folders, newest=existing[0].folder, expected_streams=expected_streams
+        )
+    return Removal(folders_to_remove, losses)
 
 
 def settle_removal(planned: Removal, keep: Retention, new: Backup) -> Removal:
-    """Return those ``planned`` backups that can still be removed after the ``new`` one is saved.
+    """Decide which of the ``planned`` backups are really removed, now that the ``new`` backup is saved.
 
-    A backup is spared if its removal would cause a loss that the plan did not name. Raises ``OSError``.
+    The plan was an estimate, so the keep options and the losses are evaluated again. A backup stays if its removal
+    would cause a loss that the plan did not show to the operator. The result has such losses in ``spared``. Raises
+    ``OSError``.
     """
     if not planned.folders:
         return planned
     existing = _backups_of_cluster(new.folder.parent, new.manifest)
     staying = _folders_to_keep(existing, keep, is_new_whole=new.manifest.is_whole)
-    outdated = {backup.folder for backup in existing} - staying
-    candidates = [folder for folder in planned.folders if folder in outdated]
-    kept = [backup.folder for backup in existing if backup.folder not in candidates]
-    announced = {(loss.folder, loss.key) for loss in planned.losses}
+    unretained = {backup.folder for backup in existing} - staying
+    candidates = [folder for folder in planned.folders if folder in unretained]
+    remaining_folders = [backup.folder for backup in existing if backup.folder not in candidates]
+    announced_losses = {(loss.folder, loss.key) for loss in planned.losses}
     removed: list[Path] = []
     losses: list[Loss] = []
     avoided_losses: list[Loss] = []
     for folder in candidates:
-        folder_losses = losses_of(folder, kept)
-        unannounced = [loss for loss in folder_losses if (folder, loss.key) not in announced]
+        folder_losses = losses_of(folder, remaining_folders)
+        unannounced = [loss for loss in folder_losses if (folder, loss.key) not in announced_losses]
         if unannounced:
             avoided_losses += unannounced
-            kept.append(folder)
+            remaining_folders.append(folder)
         else:
             removed.append(folder)
             losses += folder_losses

@@ -28,9 +28,11 @@ def accounts_of_mirrors(cluster: Cluster) -> dict[str, set[str]]:
 
 
 def definitions_of(expected: Mapping[str, set[str]], reported: Iterable[StreamRecord]) -> dict[str, list[SavedStream]]:
-    """Return the entries for the manifest of each account whose ``reported`` streams are the ``expected`` mirrors.
+    """Return the manifest entries of the accounts that can be saved without a login, by account.
 
-    ``reported`` has the streams of all servers. Any other account is left to a login.
+    ``expected`` has the stream names of each account that seemed to have only mirrors in memory. ``reported`` has
+    the streams that the servers report to the system account. An account is in the result only if both name the same
+    streams, and the configuration of each is all that a backup needs.
     """
     now = datetime.now(UTC)
     streams_by_account = by_key((stream.account, stream) for stream in reported if stream.account in expected)
@@ -51,6 +53,7 @@ def _is_only_a_definition(stream: StreamRecord) -> bool:
 
 
 def _definition(mirror: StreamRecord, now: datetime) -> SavedStream:
+    """Return the manifest entry of a mirror in memory, which has its configuration and counts, but no files."""
     return SavedStream(
         account=mirror.account,
         name=mirror.name,

@@ -110,10 +110,12 @@ def plan_save(
     exclude: Collection[str],
     definitions: Mapping[str, list[SavedStream]] | None = None,
 ) -> SavePlan:
-    """Plan a backup. ``exclude`` has ``ACCOUNT`` or ``ACCOUNT/STREAM``. Raises ``UsageError``.
+    """Decide which streams a backup saves and in which order, and which accounts need a signing key for the login.
 
-    ``earlier`` has the streams of previous backups, for the estimate of the space. An account to which ``access``
-    allows no login is planned as missing, unless ``definitions`` has its streams.
+    ``exclude`` has values of the form ``ACCOUNT`` or ``ACCOUNT/STREAM``. ``earlier`` has the streams of previous
+    backups, for the estimate of the space. ``definitions`` has the manifest entries of the accounts that need no
+    login, because they have only mirrors in memory. Any other account to which ``access`` allows no login is planned
+    as missing. Raises ``UsageError`` if an exclusion names no account, or several.
     """
     definitions = definitions or {}
     excluded = frozenset(_parse_exclusion(text, cluster) for text in exclude)
@@ -130,20 +132,20 @@ def plan_save(
     for stream in live_streams:
         key = (stream.account, stream.name)
         if key not in excluded:
-            streams_by_account.setdefault(stream.account, {})[stream.name] = _plan_stream(
-                stream, save_order[key], earlier
-            )
+            account_streams = streams_by_account.setdefault(stream.account, {})
+            account_streams[stream.name] = _plan_stream(stream, save_order[key], earlier)
 
     # an empty stream name excludes the whole account
     included = [account for account in streams_by_account if (account, "") not in excluded]
     needing_login = [account for account in included if account not in definitions]
     without_login = {account for account in needing_login if not access.can_log_in(account, cluster)}
     accessible = {account: streams_by_account[account] for account in included if account not in without_login}
+    needing_key = tuple(
+        account for account in needing_login if account in accessible and not access.has_key(account, cluster)
+    )
     return SavePlan(
         accounts=accessible,
-        temporary_keys=tuple(
-            account for account in needing_login if account in accessible and not access.has_key(account, cluster)
-        ),
+        temporary_keys=needing_key,
         missing=tuple(Omission(account, stream="", reason=NO_ACCESS) for account in sorted(without_login)),
         excluded=excluded,
         warnings=tuple(_warnings(cluster, exclude, sees_all=sees_all)),
@@ -210,15 +212,17 @@ def _warnings(cluster: Cluster, exclude: Collection[str], *, sees_all: bool) -> 
 def unchanged_accounts(
     plan: SavePlan, reported: Iterable[StreamRecord], earlier: EarlierCopies, doubtful: Collection[str]
 ) -> Iterator[tuple[str, list[EarlierCopy]]]:
-    """Yield each account whose streams all equal their copies in ``earlier`` backups, with these copies.
+    """Yield each account that needs no login because none of its streams has changed, with their ``earlier`` copies.
 
-    ``reported`` has the streams of all servers. The accounts in ``doubtful`` are never yielded, nor is one with a
-    stream that another account mirrors or sources.
+    The new backup links those copies. ``reported`` has the streams that the servers report to the system account. An
+    account counts as changed if it is in ``doubtful``, or if a stream of an earlier backup or of the meta log is not
+    reported. An account with a stream that another account mirrors or sources is never yielded.
     """
     live_streams = {record.key: record for record in reported}
     copies_by_account = defaultdict(list)
     changed_accounts = set()
-    for key in {*live_streams, *earlier, *plan.assigned} - plan.excluded:
+    all_keys = {*live_streams, *earlier, *plan.assigned}
+    for key in all_keys - plan.excluded:
         account, _ = key
         if account in doubtful or key not in live_streams:
             changed_accounts.add(account)
@@ -227,7 +231,9 @@ def unchanged_accounts(
         else:
             changed_accounts.add(account)
     for account, streams in plan.accounts.items():
-        if account in changed_accounts or account in plan.definitions or not copies_by_account[account]:
+        # an account in ``definitions`` needs no login anyway
+        can_link = account not in changed_accounts and account not in plan.definitions and copies_by_account[account]
+        if not can_link:
             continue
         # a later phase means that another account copies from the stream, whose backup must not be the older one
         is_followed_by_other_account = any(stream.phase > 0 for stream in streams.values())
@@ -244,7 +250,10 @@ def _first_equal_copy(live: StreamRecord, copies: Iterable[EarlierCopy]) -> Earl
 
 
 def _is_unchanged(live: StreamRecord, saved: SavedStream) -> bool:
-    """Tell whether the reports of their leaders show that a stream and its durable consumers are as they were saved."""
+    """Tell whether a stream and its durable consumers are as they were saved, so that the saved copy can be reused.
+
+    Only the reports of their leaders count. Without such a report, the stream counts as changed.
+    """
     # ``copies`` has an entry for each server that has reported its replica
     if live.leader not in live.copies:
         return False
@@ -342,10 +351,11 @@ def _estimate_space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
 
 
 def _ranks(streams: Collection[Stream]) -> Mapping[Key, _Rank]:
-    """Return phase and depth of each stream, so that each origin comes after the streams that copy from it.
+    """Return the position of each stream in the order of a backup, which is by phase and then by depth.
 
-    Streams are saved by phase, then by depth. An origin in the account of its follower (a mirror, or a stream with
-    sources) gets a greater depth; one in another account gets a later phase.
+    A follower (a mirror, or a stream with sources) is saved before its origin. If it were ahead of its restored
+    origin, it would skip new messages. An origin in the follower's account gets a greater depth; one in another
+    account gets a later phase.
     """
     links = list(_followers_and_origins(streams))
     ranks: dict[Key, _Rank] = defaultdict(_Rank)
@@ -361,9 +371,10 @@ def _ranks(streams: Collection[Stream]) -> Mapping[Key, _Rank]:
 
 
 def _followers_and_origins(streams: Collection[Stream]) -> Iterator[tuple[Key, Key]]:
-    """Yield each stream that mirrors or sources others with each of its possible origins, except mirrors in memory.
+    """Yield a pair of keys for each stream that mirrors or sources another: this follower, and a possible origin.
 
-    An origin in another account is known only by its name, so every stream of that name is a candidate.
+    An origin in another account is known only by its name, so every stream of that name is a candidate. Mirrors in
+    memory are left out, because their messages are not saved.
     """
     accounts_by_stream_name = defaultdict(list)
     for stream in streams:

@@ -100,7 +100,11 @@ class AccountSaver:
         await for_each(partial(self._read_jwt, system), self._jwts, _STREAMS_AT_ONCE)
 
     async def _read_jwt(self, system: JetStream, key: str) -> None:
-        """Update an account's JWT to the newest trusted one of the resolvers, or else of the nodes' files."""
+        """Look up the newest trusted JWT of the account ``key``, and choose it for the backup if it is an update.
+
+        The servers' resolvers are asked first. If none returns a trusted JWT, the nodes' files are read. The account
+        stops counting as missing if a JWT was found, or if all resolvers have responded that they have none.
+        """
         cluster = self._clients.cluster
         previous = self._jwts[key]
         server_count = sum(1 for node in cluster.nodes if node.is_up)
@@ -205,6 +209,7 @@ class StreamSaver:
             self.missing[account, name] = Omission(account, name, reason)
 
     def _note_definitions(self, mirrors: list[SavedStream]) -> None:
+        """Add mirrors in memory to ``saved``, unless they are excluded. They have no files to write."""
         for mirror in mirrors:
             if mirror.key not in self._plan.excluded:
                 self.saved[mirror.key] = mirror
@@ -215,7 +220,8 @@ class StreamSaver:
 
         Return the reason of each failure of the last attempt, by the name of the stream.
         """
-        largest = max(self._plan.accounts[account].values(), key=lambda stream: stream.size, default=PlannedStream())
+        planned_streams = self._plan.accounts[account].values()
+        largest = max(planned_streams, key=lambda stream: stream.size, default=PlannedStream())
         failures = dict[str, str]()
         done = set[str]()
         at_once = _STREAMS_AT_ONCE
@@ -255,11 +261,11 @@ class StreamSaver:
     async def _save_streams(
         self, client: JetStream, account: str, phase: int, done: set[str], at_once: int, *, is_last_attempt: bool
     ) -> dict[str, str]:
-        """List an account's streams, and save those of one phase that are not ``done``, ``at_once`` at a time.
+        """Make one attempt to save the streams that an account has in a ``phase``, ``at_once`` at a time.
 
-        They are saved by rising depth, which puts a mirror before its origin. A stream that the plan lacks belongs to
-        the account's first phase. Add the names of the finished ones to ``done``. Return the reason of each failure, by
-        the name of the stream.
+        The streams are listed anew, and one that the plan lacks belongs to the account's first phase. They are saved
+        by rising depth, which puts a mirror before its origin. ``done`` has the names of the streams that need no
+        further attempt, and is extended. Return the reason of each failure, by the name of the stream.
         """
         planned = self._plan.accounts[account]
         names = await client.stream_names(ELECTION_SECONDS)
@@ -365,10 +371,10 @@ class StreamSaver:
         return replace(live, unanswered=unanswered)
 
     def _may_be_offline_mirror(self, account: str, name: str) -> bool:
-        """Tell whether a stream is a mirror in memory, which has nothing to save, on a node that may be down.
+        """Tell whether a stream may be a mirror in memory on a node that is down, so that no leader is waited for.
 
-        It is not if every server has listed its streams. Otherwise, the first available evidence decides: the observed
-        configuration, the latest backup, the stream's name.
+        Such a mirror has no messages to save. The answer is no if every server has listed its streams. Otherwise,
+        the first available evidence decides: the observed configuration, the latest backup, the stream's name.
         """
         cluster = self._clients.cluster
         if self._plan.sees_all:
@@ -379,7 +385,8 @@ class StreamSaver:
         earlier = self._earlier.get((account, name))
         if earlier:
             # only a mirror in memory is saved without files
-            return not earlier[0].stream.files
+            latest = earlier[0].stream
+            return not latest.files
         # the name is the last clue: it can be that of a tenant's mirror of a system bucket
         is_tenant = cluster.symphony_account is not None and cluster.symphony_account != account
         return is_tenant and is_system_view(name, "memory")
@@ -430,8 +437,10 @@ class StreamSaver:
             if saved is None:
                 return False
             self.saved[saved.key] = saved
+        # progress is reported only now, because after a failure the caller saves the whole account anew
         for copy in copies:
-            self._progress.end(copy.stream.key, copy.stream.bytes if copy.stream.files else 0)
+            saved_bytes = copy.stream.bytes if copy.stream.files else 0
+            self._progress.end(copy.stream.key, saved_bytes)
         return True
 
     def _check_space(self, written_bytes: int) -> None:

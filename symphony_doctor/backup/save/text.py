@@ -41,15 +41,16 @@ def plan_lines(plan: SavePlan, directory: Path, free_bytes: int, account_names: 
 
 def missing_lines(missing: Iterable[Omission], account_names: Mapping[str, str]) -> Iterator[str]:
     """Yield the accounts and streams that a backup lacks, with the reasons. ``account_names`` is by public key."""
-    locked_accounts = []
+    accounts_without_credentials = []
     others = []
     for omission in missing:
         if omission.reason == NO_ACCESS:
-            locked_accounts.append(one_line(account_names.get(omission.account) or omission.account))
+            accounts_without_credentials.append(one_line(account_names.get(omission.account) or omission.account))
         else:
             others.append(omission)
-    if locked_accounts:
-        yield f"  No credentials for {plural(len(locked_accounts), 'account')}: {first_few(locked_accounts, 3)}"
+    if accounts_without_credentials:
+        account_count = plural(len(accounts_without_credentials), "account")
+        yield f"  No credentials for {account_count}: {first_few(accounts_without_credentials, 3)}"
         yield "  Use --lasting-keys, --temporary-keys, or --repair-creds FILE for each"
     for omission in others[:_MAX_LISTED]:
         account = f"account {account_names.get(omission.account) or omission.account}"
@@ -60,10 +61,11 @@ def missing_lines(missing: Iterable[Omission], account_names: Mapping[str, str])
 
 
 def plan_document(plan: SavePlan, directory: Path, free_bytes: int, *, has_lasting_keys: bool) -> dict[str, Any]:
-    """Return the plan for ``--dry-run --json``.
+    """Return the plan of a backup as the document of ``backup save --dry-run --json``.
 
     ``plan.temporary_keys`` lists the accounts that need a signing key for the login. With ``has_lasting_keys``
-    (``--lasting-keys``), all get one that stays. Otherwise, only the changed accounts get a temporary one.
+    (``--lasting-keys``), all of them get a key that stays. Otherwise, only those with changed streams get a
+    temporary one.
     """
     temporary_keys = []
     lasting_keys = []
@@ -146,7 +148,8 @@ def saved_lines(backup: Backup, removal_lines: Iterable[str]) -> Iterator[str]:
         yield f"Unchanged and linked from an earlier backup: {plural(linked, 'stream')}"
     yield from removal_lines
     yield from _warning_and_missing_lines(backup.manifest)
-    yield f"The backup is {'complete' if backup.manifest.is_whole else 'INCOMPLETE'}: {backup.folder}"
+    verdict = "complete" if backup.manifest.is_whole else "INCOMPLETE"
+    yield f"The backup is {verdict}: {backup.folder}"
 
 
 def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool) -> Iterator[str]:
@@ -164,7 +167,8 @@ def contents_lines(backup: Backup, others: Iterable[Path], *, is_detailed: bool)
         yield f"Others:    {first_few(other_names, 3)}"
     yield "Streams are consistent one by one, not with each other."
     yield from _warning_and_missing_lines(manifest)
-    yield f"The backup is {'complete' if manifest.is_whole else 'INCOMPLETE'}."
+    verdict = "complete" if manifest.is_whole else "INCOMPLETE"
+    yield f"The backup is {verdict}."
 
 
 def _describe_identity(identity: SavedIdentity | None) -> str:
@@ -246,9 +250,10 @@ def verified_lines(backup: Backup, damaged: Mapping[str, str], gaps: Gaps) -> It
 
 
 def list_row(listed: Listed, accounts: Collection[str], streams: Collection[str]) -> dict[str, Any]:
-    """Return a folder's row for ``backup list``, which counts only the selected accounts and streams, if any.
+    """Return the row of ``backup list`` for one folder. Its counts are ``None`` if the folder has no usable backup.
 
-    The backup counts as damaged if one of their files is unreadable or has another size. No digest is computed.
+    If ``accounts`` or ``streams`` are given, only the matching streams are counted. The backup is reported as
+    damaged if a counted file is unreadable or has another size than in the manifest. No digest is computed.
     """
     row: dict[str, Any] = {
         "path": str(listed.folder),
@@ -294,6 +299,7 @@ def list_lines(rows: Collection[dict[str, Any]]) -> Iterator[str]:
     yield format_row("BACKUP (UTC)", "STATE", "STREAMS", "MESSAGES", "SIZE")
     for row in rows:
         name = Path(row["path"]).name
+        # the count is ``None`` for an unusable backup, and 0 if no stream matches the filter
         if row["streams"]:
             size = size_words(row["bytes"], is_short=True)
             yield format_row(name, row["state"], row["streams"], f"{row['messages']:,}", size)

@@ -1,4 +1,8 @@
-"""Restores the streams in restore points, by the plan and the execution of ``backup restore``."""
+"""Restoring the streams in restore points, through the plan and the execution of ``backup restore``.
+
+A restore point has a node's stream files from before a risky start. The streams that the server has deleted since
+are turned into a temporary backup, which is then restored.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +42,7 @@ from symphony_doctor.formats.backup_manifest import Manifest, SavedAccount, Save
 from symphony_doctor.formats.nats.s2 import S2Error
 from symphony_doctor.jetstream.closing import is_replacing, restoring
 from symphony_doctor.jetstream.errors import FAILURES
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.model.action import Access
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import confirmation
@@ -65,7 +70,10 @@ _READ_POINTS: Final = "backup.read-restore-points"
 
 @contextmanager
 def snapshot_folder(session: ChangeSession) -> Iterator[Path]:
-    """Yield the folder for the snapshots of kept streams. It never has the only copy, so it is removed afterwards."""
+    """Yield a folder for the snapshots that are made from restore points, and remove it afterwards.
+
+    That is safe, because the restore points themselves still have the data.
+    """
     folder = session.journal.directory / "kept-streams"
     shutil.rmtree(folder, ignore_errors=True)
     try:
@@ -75,9 +83,15 @@ def snapshot_folder(session: ChangeSession) -> Iterator[Path]:
 
 
 async def restore_kept(change: Change) -> str:
-    """Compare all restore points, and restore their lost streams. Raises ``NotDoneError`` if one stays in its point."""
+    """Restore the streams that the servers have deleted and that restore points still have. Return a summary.
+
+    A restore point has a node's stream files from before a risky start. The most complete replica of each lost stream
+    becomes part of a temporary backup, which is restored. A stream is removed from its restore points once the cluster
+    has it again. Raises ``NotDoneError`` if any stream is not restored.
+    """
     session = change.session
     await wait_for_meta_group(session)
+    # this compares each restore point with its store, so that only the lost streams remain in it
     await change.net.settle(shells_with_points(session))
     await session.observe()
     places = _places(session)
@@ -87,38 +101,44 @@ async def restore_kept(change: Change) -> str:
     with snapshot_folder(session) as folder:
         session.dialogue.warn("Reading the restore points ...")
         export = await export_streams(places, folder)
-        # first, so that no later run takes such a copy for one that is restored
-        await _set_aside(export.second_copies, session)
-        backup = Backup(folder, _manifest(session.cluster, export.streams.values(), _first_read_at(session, places)))
+        # Replicas with messages that the snapshots lack leave their restore points first, so that no later run
+        # discards them as restored.
+        await _move_to_second_copies(export.second_copies, session)
+        manifest = _manifest(session.cluster, export.streams.values(), _first_read_at(session, places))
+        backup = Backup(folder, manifest)
         situation = await read_situation(backup, {}, session)
         present = await _present_streams(backup, situation, session)
+        # a live stream that has gone on with newer messages is not replaced; its old replicas stay for its owner
         continued = _continued_streams(backup, situation) - present
         for place in places:
-            old_copies = {(place, key) for key in place.streams & continued}
-            await _set_aside(old_copies.difference(export.second_copies), session)
+            old_replicas = {(place, key) for key in place.streams & continued}
+            await _move_to_second_copies(old_replicas.difference(export.second_copies), session)
         verified, problems = await _restore(backup, situation, present | continued, session)
-    for place in places:
-        await restore_points.discard(place.shell, place.path, [KeptStream(*key) for key in place.streams & verified])
 
+    for place in places:
+        restored_streams = [KeptStream(*key) for key in place.streams & verified]
+        await restore_points.discard(place.shell, place.path, restored_streams)
     problems += [f"{name}: {reason}" for (_, name), reason in export.unreadable.items()]
-    summary = f"the cluster has {plural(len(verified), 'kept stream')} again, with the consumers"
     if not problems:
-        return summary
+        return f"the cluster has {plural(len(verified), 'kept stream')} again, with the consumers"
     for problem in problems:
         session.dialogue.warn(f"Not restored: {problem}")
-    left = {*export.streams, *export.unreadable} - verified
-    names = first_few(sorted(name for _, name in left), 3)
+    unrestored = {*export.streams, *export.unreadable} - verified
+    names = first_few(sorted(name for _, name in unrestored), 3)
     raise NotDoneError(f"the restore points still have {names}. {problems[0]}")
 
 
 def _places(session: ChangeSession) -> list[Place]:
-    """Return the lost streams of each restore point. Raises ``NotDoneError`` for one that is not ready."""
+    """Return each restore point of the cluster with the streams in it, which are those that its server has lost.
+
+    Raises ``NotDoneError`` if a restore point cannot be read, or has not been compared with its store yet.
+    """
     shells = session.shells
     places = []
     for node in session.cluster.nodes:
         points = node.store.value.restore_points if isinstance(node.store, Seen) else ()
         for point in points:
-            # the most complete copy can be in any of them
+            # none may be skipped, because the most complete replica of a stream can be in any of them
             if point.streams is None or node.name not in shells:
                 raise NotDoneError(f"cannot read {point.path} on {node.name}")
             if not point.is_compared:
@@ -128,10 +148,15 @@ def _places(session: ChangeSession) -> list[Place]:
     return places
 
 
-async def _set_aside(copies: Iterable[tuple[Place, Key]], session: ChangeSession) -> None:
-    """Turn the copies that the restored ones do not cover into second copies, which only their owners remove."""
+async def _move_to_second_copies(copies: Iterable[tuple[Place, Key]], session: ChangeSession) -> None:
+    """Move replicas out of their restore points into new folders of second copies, and warn of each.
+
+    These replicas can have messages that the cluster will lack, so only their owners may remove them. ``copies`` has
+    pairs of a restore point and a stream in it.
+    """
     for place, keys in by_key(copies).items():
-        folder = Aside(f"{posixpath.dirname(place.path)}/{SECOND_COPIES}").marked(secrets.token_hex(3))
+        base_path = f"{posixpath.dirname(place.path)}/{SECOND_COPIES}"
+        folder = Aside(base_path).marked(secrets.token_hex(3))
         for key in keys:
             stream = KeptStream(*key)
             target = f"{folder}/{stream.directory}"
@@ -141,7 +166,10 @@ async def _set_aside(copies: Iterable[tuple[Place, Key]], session: ChangeSession
 
 
 def _first_read_at(session: ChangeSession, places: Sequence[Place]) -> datetime:
-    """Return the time that identifies these restore points as a backup, so that a later run continues this one."""
+    """Return the time at which these restore points were first read. If that is now, record it in the journal.
+
+    The time serves as the ID of the backup that is made from them, so that a later run continues an interrupted one.
+    """
     points = {posixpath.basename(place.path) for place in places}
     for entry in reversed(session.journal.entries()):
         if entry.action == _READ_POINTS and points.issubset(entry.parameters["points"].split("/")):
@@ -153,6 +181,7 @@ def _first_read_at(session: ChangeSession, places: Sequence[Place]) -> datetime:
 
 
 def _manifest(cluster: Cluster, streams: Iterable[SavedStream], started_at: datetime) -> Manifest:
+    """Return the manifest of a temporary backup of these streams, with the identity of the running cluster."""
     saved = tuple(streams)
     accounts = sorted({stream.account for stream in saved})
     return Manifest(
@@ -169,10 +198,15 @@ def _manifest(cluster: Cluster, streams: Iterable[SavedStream], started_at: date
 async def _restore(
     backup: Backup, situation: Situation, present: set[Key], session: ChangeSession
 ) -> tuple[set[Key], list[str]]:
-    """Restore the streams that are not ``present``. Return all that the cluster has then, and why others are not."""
+    """Restore those streams of a backup made from restore points that are not ``present`` in the cluster.
+
+    Return the streams that may now be removed from the restore points, and a sentence on each problem. A stream must
+    stay there if it was not restored, if a mirror of it has yet to be rebuilt, or if it was itself only rebuilt.
+    """
     lacking = {saved.key: saved for saved in backup.manifest.streams if saved.key not in present}
-    # the restore frees the names in ``begun`` if no server has their stream
-    history = replace(situation.history, begun=situation.history.begun | _on_no_disk(session.cluster, lacking))
+    # the restore frees the names in ``begun`` if they are still assigned although no server has their stream
+    possibly_assigned = _on_no_disk(session.cluster, lacking)
+    history = replace(situation.history, begun=situation.history.begun | possibly_assigned)
     situation = replace(
         situation,
         manifest=replace(backup.manifest, streams=tuple(lacking.values())),
@@ -182,55 +216,74 @@ async def _restore(
     plan = _confirmed_plan(situation, session)
     result = Result()
     if plan.changes:
-        result = await carry_out(backup, plan, history, Recorder(session.journal, backup_id(backup.manifest)), session)
+        recorder = Recorder(session.journal, backup_id(backup.manifest))
+        result = await carry_out(backup, plan, history, recorder, session)
     for key, folders in result.copies.items():
         session.dialogue.warn(f"The former stream {plan.label(key)} is saved in {', '.join(folders)}")
     for note in (*plan.notes, *result.notes):
         session.dialogue.warn(note)
 
     verified = present | (lacking.keys() & result.restored.keys())
-    # only a later run with its origin rebuilds a mirror
     for step in plan.streams:
-        if step.saved.key in plan.mirrors and step.saved.key not in result.restored:
+        awaits_rebuild = step.saved.key in plan.mirrors and step.saved.key not in result.restored
+        if awaits_rebuild:
+            # a later run rebuilds this mirror only if its origin is still in a restore point
             verified.difference_update(plan.index.origins(step.saved))
-    # a mirror that was rebuilt has only the messages that its origin still has
+    # a mirror that was rebuilt has only the messages that its origin still has, and not those of its restore point
     rebuilt = (verified - present) & plan.mirrors
     problems = [f"{plan.label(key)} was rebuilt from its origin. Run the same command again" for key in sorted(rebuilt)]
     return verified - rebuilt, [*_problems(plan, result), *problems]
 
 
 async def _present_streams(backup: Backup, situation: Situation, session: ChangeSession) -> set[Key]:
-    """Return the kept streams that an interrupted run has restored, or whose data the cluster has anyway."""
+    """Return the streams of a backup made from restore points that need no restore, because the cluster has their data.
+
+    Either the journal shows that an earlier run has restored a stream, or the live stream returns every saved message
+    unchanged. A stream that cannot be compared counts as absent.
+    """
+    history = situation.history
     present = set()
-    candidates = []
+    to_compare = []
     for saved in backup.manifest.streams:
-        live = situation.streams.get(saved.key)
-        if live is None or restoring(live.config) or is_replacing(live.config):
+        live = _open_stream(situation, saved.key)
+        if live is None:
             continue
-        # only for an unfinished run does the journal show whether a mirror was restored, or merely rebuilt
-        history = situation.history
+        # A rebuilt mirror has only its origin's messages. The journal distinguishes it from a restored one only while
+        # the run is unfinished.
         may_be_rebuilt = live.is_mirror and (saved.key in history.mirrors or saved.key not in history.unfinished)
-        if is_restored(history, live) and live.last >= saved.last_seq and not may_be_rebuilt:
+        was_restored = is_restored(history, live) and live.last >= saved.last_seq and not may_be_rebuilt
+        if was_restored:
             present.add(saved.key)
         elif has_reached(live, saved):
-            candidates.append(saved)
+            to_compare.append(saved)
+
+    streams_by_account = by_key((saved.account, saved) for saved in to_compare)
     async with session.keys.clients(session.cluster, LOGIN_LASTS) as clients:
-        for account, streams in by_key((saved.account, saved) for saved in candidates).items():
+        for account, streams in streams_by_account.items():
             with suppress(S2Error, *FAILURES):
                 async with clients.client(Access(account, READ_SUBJECTS)) as client:
-                    present.update([saved.key for saved in streams if await has_messages(client, backup, saved)])
+                    complete = [saved.key for saved in streams if await has_messages(client, backup, saved)]
+                    present.update(complete)
     return present
 
 
-def _continued_streams(backup: Backup, situation: Situation) -> set[Key]:
-    """Return the streams that have got newer messages, and whose limits or consumers may have removed the kept ones.
+def _open_stream(situation: Situation, key: Key) -> StreamRecord | None:
+    """Return a live stream; ``None`` if it does not exist, or if an interrupted restore has closed it to clients."""
+    live = situation.streams.get(key)
+    if live is None or restoring(live.config) or is_replacing(live.config):
+        return None
+    return live
 
-    To replace such a stream would lose the newer messages. Its owner may still need the kept copy.
+
+def _continued_streams(backup: Backup, situation: Situation) -> set[Key]:
+    """Return the live streams that have gone on beyond their copies in restore points, without a proven loss.
+
+    Their limits or consumers may have removed the older messages. Replacing such a stream would lose the newer ones.
     """
     continued = set()
     for saved in backup.manifest.streams:
-        live = situation.streams.get(saved.key)
-        if live is None or restoring(live.config) or is_replacing(live.config):
+        live = _open_stream(situation, saved.key)
+        if live is None:
             continue
         has_continued = is_original(saved, live) and has_reached(live, saved) and live.last > saved.last_seq
         if has_continued and not lacks_messages(backup, saved, live):
@@ -239,11 +292,14 @@ def _continued_streams(backup: Backup, situation: Situation) -> set[Key]:
 
 
 def _on_no_disk(cluster: Cluster, keys: Iterable[Key]) -> set[Key]:
-    """Return the streams that no node has in its store. The former name of a node can still have their assignment."""
+    """Return those of the streams that no node has in its store; none if the content of any store is unknown.
+
+    Such a stream can still be assigned to the former name of a node.
+    """
     if not all(map(are_stored_streams_known, cluster.nodes)):
         return set()
-    held = chain.from_iterable(map(held_streams, cluster.nodes))
-    return set(keys) - {(stream.account, stream.name) for stream in held}
+    stored_streams = chain.from_iterable(map(held_streams, cluster.nodes))
+    return set(keys) - {(stream.account, stream.name) for stream in stored_streams}
 
 
 def _confirmed_plan(situation: Situation, session: ChangeSession) -> RestorePlan:

@@ -64,7 +64,10 @@ class KeyCommand(Struct, frozen=True):
         return self.is_diff or self.session.options.dry_run
 
     async def run(self, selection: Selection) -> int:
-        """Compare the selected buckets, restore their keys unless it is a diff or a dry run, and return the status."""
+        """Compare the selected buckets with the cluster, show the differences, and return the exit status.
+
+        Unless this is a diff or a dry run, the operator is then asked, and the saved keys are written back.
+        """
         session = self.session
         dialogue = session.dialogue
         buckets = self._select_buckets(selection)
@@ -77,7 +80,9 @@ class KeyCommand(Struct, frozen=True):
         gaps = find_gaps(self.backup, (bucket.saved for bucket in buckets))
         plan_id = ""
         async with self.stack as stack:
-            has_change_begun = await self._get_access([bucket.saved.account for bucket in buckets])
+            # if a login needs a temporary signing key, the session's change begins here, with its locks
+            accounts = [bucket.saved.account for bucket in buckets]
+            has_change_begun = await self._get_access(accounts)
             clients = await stack.enter_async_context(session.keys.clients(session.cluster, LOGIN_LASTS))
             for bucket in buckets:
                 await self._compare(clients, bucket)
@@ -103,6 +108,7 @@ class KeyCommand(Struct, frozen=True):
             dialogue.tell("No key of the backup matches --keys. Use '>' for all, or --at for another backup.")
         if not self._is_read_only:
             has_unwritten_keys = any(bucket.pending for bucket in buckets)
+            # the backup has no matching key in such a bucket, and its advice names a command that can help
             needs_other_command = any(bucket.advice and not bucket.matched for bucket in buckets)
             if has_unwritten_keys or needs_other_command:
                 is_complete = False
@@ -175,14 +181,15 @@ class KeyCommand(Struct, frozen=True):
                     del unadvised_by_key[other_copy.key]
 
     async def _get_access(self, accounts: list[str]) -> bool:
-        """Get consent to temporary signing keys, if the comparison needs them to log in to the accounts.
+        """Get the permit for temporary signing keys, if the comparison needs them to log in to the ``accounts``.
 
-        If so, take the locks of ``session.change``, keep them in ``self.stack``, and return true. Return false if no
-        key is needed, and in a dry run. Raises ``InputError``.
+        Adding a key changes the cluster, so this also begins the session's change, and keeps its locks in
+        ``self.stack``. Return whether it has done so: false if no key is needed, and in a dry run. Raises
+        ``InputError``.
         """
         session = self.session
-        # read before `propose_keys` turns the option on; an unattended restore must have --yes too
-        has_consent = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
+        # `propose_keys` turns the option on in a terminal, so read it first; an unattended restore needs --yes too
+        is_permitted_by_option = session.options.temporary_keys and (self.is_diff or session.dialogue.can_ask)
         if not accounts_needing_keys(session, accounts) or session.options.dry_run:
             return False
         propose_keys(session)
@@ -193,7 +200,8 @@ class KeyCommand(Struct, frozen=True):
         if not session.options.temporary_keys:
             raise InputError(f"no credentials for the account. {offer(session, ['--temporary-keys'])}")
         session.dialogue.show(keys_lines(session, accounts))
-        question = "" if has_consent else "Add it, to compare the keys?"
+        # an empty question begins the change without asking
+        question = "" if is_permitted_by_option else "Add it, to compare the keys?"
         await self.stack.enter_async_context(session.change(question, nodes=()))
         return True
 
@@ -216,7 +224,8 @@ class KeyCommand(Struct, frozen=True):
         """
         session = self.session
         try:
-            if session.options.dry_run and accounts_needing_keys(session, [comparison.saved.account]):
+            cannot_log_in = session.options.dry_run and accounts_needing_keys(session, [comparison.saved.account])
+            if cannot_log_in:
                 await comparison.read()
                 diff_command = self._backup_command("diff", comparison)
                 comparison.advice = ["A dry run adds no signing key. To compare the keys, run:", diff_command]
@@ -312,32 +321,34 @@ def _has_old_mirror(session: ChangeSession, stream: str) -> bool:
 
 
 def _command_with_same_access(session: ChangeSession, *arguments: str) -> str:
-    """Return a doctor command with the running one's options for the cluster, journal, credentials and consent."""
+    """Return a doctor command that repeats this call's options for the cluster, journal, credentials and permits."""
     options_with_value = {"--journal", "--repair-creds"}
     options_to_keep = options_with_value | {"--temporary-keys", "--yes"}
-    kept = []
-    for previous, word in pairwise(("", *session.options.typed)):
-        option, _, _ = word.partition("=")
+    repeated_arguments = []
+    for previous, argument in pairwise(("", *session.options.typed)):
+        option, _, _ = argument.partition("=")
         if option in options_to_keep or previous in options_with_value:
-            kept.append(word)
-    return shell_line("symphony-doctor", *arguments, *session.request.options, *kept)
+            repeated_arguments.append(argument)
+    return shell_line("symphony-doctor", *arguments, *session.request.options, *repeated_arguments)
 
 
 async def undo(session: ChangeSession, entry: JournalEntry) -> str:
-    """Revert the keys that a step has written, and return the result as text. The session's change must have begun.
+    """Undo one bucket's restore of keys, which the journal ``entry`` records, and return the result as text.
 
-    Raises ``RepairRefused`` and ``RepairFailed``.
+    Each key gets back the value that it had before. The session's change must have begun. If the login needs a
+    temporary signing key that no option permits, the operator is asked. Raises ``RepairRefused`` without a login,
+    and ``RepairFailed`` if a key cannot be reverted.
     """
     record = StepRecord(session.journal, entry)
     account = entry.parameters["account"]
     stream = entry.parameters["stream"]
     # read before `propose_keys` turns the option on in a terminal
-    has_consent = session.options.temporary_keys
+    is_permitted_by_option = session.options.temporary_keys
     propose_keys(session)
     signing_key_lines = keys_lines(session, [account])
     session.dialogue.show(signing_key_lines)
-    needs_consent = bool(signing_key_lines) and not has_consent
-    if needs_consent and not session.dialogue.agrees("Add it?"):
+    needs_confirmation = bool(signing_key_lines) and not is_permitted_by_option
+    if needs_confirmation and not session.dialogue.agrees("Add it?"):
         raise RepairRefused("no credentials for its account. Use --repair-creds FILE")
     async with (
         session.keys.clients(session.cluster, LOGIN_LASTS) as clients,

@@ -90,7 +90,11 @@ def require_intact(backup: Backup, files: Iterable[SavedFile]) -> None:
 def select_or_offer(
     backup: Backup, selection: Selection, session: ChangeSession
 ) -> tuple[list[str], list[SavedStream]]:
-    """Return the selected accounts and streams. Raises ``UsageError``, with a command if another backup has them."""
+    """Return the keys of the accounts and the saved streams that the ``selection`` names in a backup.
+
+    Raises ``UsageError`` for a name that is unknown or ambiguous. If another backup in the same directory has what
+    this one lacks, the error offers the command for that backup.
+    """
     try:
         return select(backup.manifest, selection)
     except UsageError as error:
@@ -100,6 +104,7 @@ def select_or_offer(
             try:
                 account_keys, streams = select(other.manifest, selection)
             except UsageError:
+                # that backup does not have the names either
                 continue
             has_further_accounts = any(key not in saved_accounts for key in account_keys)
             has_further_streams = any(stream.key not in saved_streams for stream in streams)
@@ -110,7 +115,11 @@ def select_or_offer(
 
 
 async def restore(backup: Backup, selection: Selection, session: ChangeSession) -> int:
-    """Restore accounts and streams into a running cluster, and return the exit status."""
+    """Restore accounts and streams into a running cluster, and return the exit status.
+
+    This function checks the preconditions: the selected files are intact, the cluster runs and has the backup's
+    identity, and the doctor has the system account. ``_RestoreWorkflow`` then plans, asks and executes.
+    """
     account_keys, streams = select_or_offer(backup, selection, session)
     selected_keys = set(account_keys)
     accounts = [account for account in backup.manifest.accounts if account.id in selected_keys]
@@ -134,6 +143,7 @@ async def restore(backup: Backup, selection: Selection, session: ChangeSession) 
         await get_system_account(session, next_step, [stream.account for stream in streams])
         has_waited = await wait_for_meta_group(session)
         has_removed_keys = await session.offer_to_remove_left_keys()
+        # in both cases, the cluster has changed since it was observed
         if has_removed_keys or has_waited:
             await session.observe()
         situation = await read_situation(backup, jwts, session)
@@ -160,16 +170,21 @@ async def _system_client(session: ChangeSession) -> AsyncIterator[JetStream]:
 
 
 async def wait_for_meta_group(session: ChangeSession) -> bool:
-    """Wait until the meta leader knows every running node. Return whether that took time. Raises ``RequestFailed``."""
+    """Wait until the meta group has a leader that knows every running node. Raises ``RequestFailed`` at a timeout.
+
+    Return whether any waiting was needed, in which case an earlier observation of the cluster is out of date.
+    """
     running_peers = [node.peer_name for node in session.cluster.nodes if node.is_up]
     async with _system_client(session) as system:
         async for attempt in poll(timing.ELECTION, 0.5):
             states = await asyncio.gather(*(read_state(system, name) for name in running_peers))
             for state in states:
                 if state is None:
+                    # this server has not responded
                     continue
                 is_leader = state.leader == state.name or not state.is_clustered
-                if is_leader and {state.name, *state.peers}.issuperset(running_peers):
+                known_peers = {state.name, *state.peers}
+                if is_leader and known_peers.issuperset(running_peers):
                     return attempt.count > 1
             if attempt.count == 1:
                 session.dialogue.warn("Waiting for the meta group to form")
@@ -187,7 +202,7 @@ async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chang
     access = session.access
     cluster = session.cluster
 
-    def login_obstacle(account: str, future_cluster: Cluster) -> str:
+    def login_refusal(account: str, future_cluster: Cluster) -> str:
         """Return why the doctor cannot log in to an account after the saved JWTs are pushed; empty if it can."""
         if access.can_log_in(account, future_cluster):
             return ""
@@ -211,9 +226,10 @@ async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chang
         streams=live_streams,
         history=history,
         deleted=frozenset(deleted_accounts(cluster)),
-        obstacle=login_obstacle,
+        obstacle=login_refusal,
         lacks_data=lacks_data,
     )
+    # the imports of accounts show which streams of other accounts their mirrors and sources follow
     async with _system_client(session) as system:
         origin_index = await read_imports(system, situation)
         return replace(situation, index=origin_index)
@@ -222,8 +238,12 @@ async def read_situation(backup: Backup, jwts: Mapping[str, Jwt], session: Chang
 async def carry_out(
     backup: Backup, plan: RestorePlan, history: History, recorder: Recorder, session: ChangeSession
 ) -> Result:
-    """Log in, and execute a confirmed plan. The caller holds the locks."""
+    """Connect to the cluster, execute a confirmed restore plan, and return its result. The caller holds the locks.
+
+    ``history`` has the progress of earlier restores, and ``recorder`` writes that of this one to the journal.
+    """
     sizes = [upload_size(step.saved) for step in plan.streams if step.action.changes]
+    # the logins need the accounts whose JWTs the restore has yet to push
     future_cluster = with_pushed(session.cluster, plan.accounts)
     async with _system_client(session) as system, session.keys.clients(future_cluster, LOGIN_LASTS) as clients:
         execution = Restore(
@@ -288,7 +308,7 @@ class _RestoreWorkflow:
         """writes the progress of this restore to the journal"""
         self._plan = whole_plan(situation, selection)
         self._result: Result | None = None
-        """``None`` until the plan was carried out"""
+        """``None`` until the plan was executed"""
 
     async def run(self) -> int:
         """Show the plan, get it confirmed, apply it, and return the exit status."""
@@ -327,11 +347,13 @@ class _RestoreWorkflow:
         self._situation = replace(self._situation, lacks_data={**self._situation.lacks_data, **lacks_keys}, gaps=gaps)
 
     def _show_plan_and_ask(self) -> bool:
-        """Show the plan, and ask the operator to type the name of each existing stream that may be replaced.
+        """Show the plan, and ask the operator to confirm each replacement of an existing stream by typing its name.
 
-        Return false, with one exception: the only streams in the way are the buckets that Symphony has created on new
-        nodes, and a person can answer. Then show the plan as if they were confirmed, and return true. The caller must
-        ask for the word ``RECREATED``, which confirms the whole plan.
+        If any is confirmed, the plan is made and shown again.
+
+        Return whether the caller has yet to ask for the word ``RECREATED``. That is so if a person can answer, and
+        the only streams in the way are the buckets that Symphony has created on new nodes. The plan is then shown as
+        if they were confirmed, and that one word confirms it all.
         """
         offered_arguments = self._session.options.typed
         self._update_plan()
@@ -341,7 +363,8 @@ class _RestoreWorkflow:
         if words_to_confirm and not self._session.options.temporary_keys:
             # the command that the plan offers for the replacement must reach the mirrors in other accounts
             offered_plan = whole_plan(self._situation, _with_confirmed(self._selection, words_to_confirm))
-            if accounts_needing_keys(self._session, (account for account, _ in offered_plan.mirrors)):
+            mirror_accounts = (account for account, _ in offered_plan.mirrors)
+            if accounts_needing_keys(self._session, mirror_accounts):
                 offered_arguments += ("--temporary-keys",)
 
         can_ask = not self._session.options.dry_run and self._dialogue.can_ask
@@ -399,7 +422,7 @@ class _RestoreWorkflow:
                 self._recorder.write(restore_history.RESTORE, f"Restore the backup {self._backup.folder.name}")
 
     async def _apply(self, client_lines: Sequence[str]) -> None:
-        """Ask for confirmation, lock the cluster, and carry out the plan if it is still valid. Show the outcome.
+        """Ask for confirmation, lock the cluster, and execute the plan if it is still valid. Show the outcome.
 
         ``client_lines`` name the clients that must restart. They are repeated if anything was restored.
         """
@@ -458,7 +481,11 @@ def _has_surprises(plan: RestorePlan) -> bool:
 
 
 def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialogue: Dialogue) -> None:
-    """Raise ``Outdated`` if a fresh plan does more than the confirmed one. Warn of each stream that it drops."""
+    """Raise ``Outdated`` if a ``fresh`` plan changes an account or a stream that the ``confirmed`` one did not.
+
+    The cluster can change while the operator reads a plan, and a restore must do no more than was confirmed. It may
+    do less: a stream that is no longer restored only gets a warning.
+    """
     confirmed_accounts = {step.key for step in confirmed.accounts if step.action.changes}
     for account in fresh.accounts:
         if account.action.changes and account.key not in confirmed_accounts:
@@ -480,9 +507,15 @@ def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialog
 
 
 def ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
-    """Ask the operator to type the name of each stream to replace, until an answer is empty. Return those names."""
+    """Ask the operator to type the name of each existing stream whose replacement needs a confirmation.
+
+    Return the names that were typed correctly. An empty answer skips all remaining streams.
+    """
+    unconfirmed = [step for step in plan.streams if step.action is RestoreAction.UNCONFIRMED]
+    # several streams can share one word
+    distinct_words = dict.fromkeys(step.confirm_with for step in unconfirmed)
     confirmed = set()
-    for word in dict.fromkeys(step.confirm_with for step in plan.streams if step.action is RestoreAction.UNCONFIRMED):
+    for word in distinct_words:
         answer = dialogue.ask(f"Type {one_line(word)} to save and replace it, - to skip it, or nothing to skip all:  ")
         if not answer:
             break
@@ -507,7 +540,8 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
         account.jwt for account in manifest.accounts if account.id == manifest.system_account and account.jwt
     ]
     require_intact(backup, [identity_file, *system_jwts])
-    steps = await plan_files(backup, node, decrypt_identity(backup, secret()), shell)
+    content_by_member = decrypt_identity(backup, secret())
+    steps = await plan_files(backup, node, content_by_member, shell)
     old_file_suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     dialogue.show(_file_lines(steps, shell, old_file_suffix))
 
@@ -536,10 +570,10 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
 
 
 def _require_identity(backup: Backup, node_name: str, typed: Sequence[str]) -> SavedFile:
-    """Return the encrypted file with the configuration of the nodes.
+    """Return the backup's identity file: the encrypted archive with the configuration files of the nodes.
 
-    ``typed`` are the arguments of this call, from which an error builds the command for another backup. Raises
-    ``InputError`` if the backup lacks it, or if only another backup has the files of this node.
+    Raises ``InputError`` if the backup has none, or if only another backup has the files of this node. The error
+    then offers the command for that backup, which is built from the ``typed`` arguments of this call.
     """
     suitable = _find_backup_with_node(backup, node_name)
     problem = f"{backup.folder} lacks the identity of {node_name} (symphony.config, nats.config)"

@@ -219,7 +219,11 @@ def _operators(cluster: Cluster) -> tuple[str, ...]:
 
 
 async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
-    """Read the earlier backups and the nodes' files, and plan the backup and the removal of old ones."""
+    """Read the earlier backups and the nodes' configuration files, and plan the new backup and the removal of old ones.
+
+    No old backup is removed if a node's files have another identity than the cluster's data. Raises ``UsageError``
+    if the latest backup in the directory is of another installation.
+    """
     cluster = session.cluster
     access = session.access
     shells = session.shells
@@ -232,10 +236,11 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
     node_files = await asyncio.gather(*(read_node_files(node, shells.get(node.name)) for node in cluster.nodes))
     plan = await _plan(request, session, earlier_copies, latest)
     plan = replace(plan, warnings=(*plan.warnings, *_identity_warnings(node_files, request.encryption)))
-    if foreign := DataIdentity(cluster).foreign_files:
+    if nodes_with_foreign_files := DataIdentity(cluster).foreign_files:
         # the earlier backups may have the last copies of the right files
+        node_names = join_names(nodes_with_foreign_files)
         warning = (
-            f"the files of {join_names(foreign)} have another identity than the data, so no old backup is removed. "
+            f"the files of {node_names} have another identity than the data, so no old backup is removed. "
             f"Run {doctor_command('run')} for the repair"
         )
         plan = replace(plan, warnings=(*plan.warnings, warning))
@@ -246,7 +251,7 @@ async def _prepare(request: SaveRequest, session: ChangeSession) -> _Prepared:
         nodes=node_files,
         interrupted=interrupted_folder,
         earlier=earlier_copies,
-        removal=Removal() if foreign else _plan_retention(request, cluster, plan, node_files),
+        removal=Removal() if nodes_with_foreign_files else _plan_retention(request, cluster, plan, node_files),
     )
 
 
@@ -260,22 +265,31 @@ def _require_same_operator(backup: Backup, cluster: Cluster) -> None:
 async def _plan(
     request: SaveRequest, session: ChangeSession, earlier: folders.EarlierCopies, latest: Backup | None
 ) -> SavePlan:
-    """Plan a backup that logs in to as few accounts as possible.
+    """Plan a backup that logs in to as few accounts as possible, because a login can need a temporary signing key.
 
     No login is needed if an account has only mirrors in memory, or if all its streams equal their ``earlier`` copies.
-    One is always needed if a stream failed in the ``latest`` backup, or for a signing key of ``--lasting-keys``.
+    One is always needed if a stream failed in the ``latest`` backup, or to add a signing key for ``--lasting-keys``.
     """
     cluster = session.cluster
     has_lasting_keys = session.options.lasting_keys
-    failed = {omission.account for omission in latest.manifest.missing if omission.stream} if latest else set()
-    mirrors = {} if has_lasting_keys else accounts_of_mirrors(cluster)
+    latest_omissions = latest.manifest.missing if latest else ()
+    failed_accounts = {omission.account for omission in latest_omissions if omission.stream}
+    mirrors_by_account = {} if has_lasting_keys else accounts_of_mirrors(cluster)
+
+    # without a login, only the servers' reports to the system account show an account's streams
     reported: Sequence[StreamRecord] = ()
-    if (earlier or mirrors) and sees_all_streams(cluster):
+    may_avoid_logins = earlier or mirrors_by_account
+    if may_avoid_logins and sees_all_streams(cluster):
         reported = await _read_streams(session)
-    expected = {account: names for account, names in mirrors.items() if account not in failed}
-    plan = plan_save(cluster, session.access, earlier, request.exclude, definitions_of(expected, reported))
-    needing_login = failed.union(plan.temporary_keys) if has_lasting_keys else failed
-    return replace(plan, unchanged=dict(unchanged_accounts(plan, reported, earlier, needing_login)))
+
+    expected_mirrors = {
+        account: names for account, names in mirrors_by_account.items() if account not in failed_accounts
+    }
+    definitions = definitions_of(expected_mirrors, reported)
+    plan = plan_save(cluster, session.access, earlier, request.exclude, definitions)
+    needing_login = failed_accounts.union(plan.temporary_keys) if has_lasting_keys else failed_accounts
+    unchanged = dict(unchanged_accounts(plan, reported, earlier, needing_login))
+    return replace(plan, unchanged=unchanged)
 
 
 async def _read_streams(session: ChangeSession) -> Sequence[StreamRecord]:
@@ -363,9 +377,11 @@ async def _write_and_journal(
     request: SaveRequest, prepared: _Prepared, session: ChangeSession, started_at: datetime
 ) -> Backup:
     """Write the backup as a step in the journal. An incomplete backup is recorded as failed."""
-    step = f"backup-{token_hex(3)}"
+    step_id = f"backup-{token_hex(3)}"
     directory = str(request.directory)
-    record = session.journal.step(step, ACTION, f"Back up the cluster to {directory}", directory, directory=directory)
+    record = session.journal.step(
+        step_id, ACTION, f"Back up the cluster to {directory}", directory, directory=directory
+    )
     record.write(journals.PLANNED)
     try:
         backup = await _write_backup(request, prepared, session.keys, started_at, session.dialogue.secrets)
@@ -376,14 +392,19 @@ async def _write_and_journal(
         with suppress(DoctorError):
             record.write(journals.FAILED, str(error))
         raise
-    record.write(journals.DONE if backup.manifest.is_whole else journals.FAILED, str(backup.folder))
+    phase = journals.DONE if backup.manifest.is_whole else journals.FAILED
+    record.write(phase, str(backup.folder))
     return backup
 
 
 async def _write_backup(
     request: SaveRequest, prepared: _Prepared, keys: TemporaryKeys, started_at: datetime, secrets: Secrets
 ) -> Backup:
-    """Save the streams, the account JWTs and the nodes' files into a folder, and finish it with its manifest."""
+    """Write a prepared backup into its folder, and return it when its manifest is on the disk.
+
+    It gets the streams, the account JWTs, and the nodes' configuration: encrypted as the identity, and readable
+    without ``secrets``. Whatever could not be saved is listed in the manifest as missing.
+    """
     cluster = prepared.cluster
     plan = prepared.plan
     folder = folders.OpenFolder(request.directory, prepared.interrupted, started_at)
@@ -413,6 +434,7 @@ async def _write_backup(
         streams=tuple(stream_saver.saved[key] for key in sorted(stream_saver.saved)),
         limits=server_limits(cluster.nodes),
     )
+    # warn of streams that a later restore would refuse or change; the previous backup shows which ones are suspect
     latest_if_any = folders.latest_backups(request.directory)[:1]
     with_restore_warnings = add_restore_warnings(Backup(folder.path, manifest), latest_if_any, Room.of_cluster(cluster))
     return folder.finish(with_restore_warnings)

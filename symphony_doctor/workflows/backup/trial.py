@@ -97,10 +97,11 @@ class Trial(Struct, frozen=True):
 
 
 async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int], None] = lambda _: None) -> Trial:
-    """Restore each archive into temporary servers, compare it with the manifest, and delete it.
+    """Test a backup: restore each stream into temporary servers, compare it with the manifest, and delete it again.
 
-    ``known_gaps`` describe the streams that the backup is known to have only in part; the result adds those that the
-    test finds. ``advance`` gets the number of bytes that are sent. Raises ``InputError`` if the test cannot run here.
+    The servers run on this machine, with the limits of the saved cluster and accounts. ``known_gaps`` describe the
+    streams that the backup is known to have only in part; the result adds those that the test finds. ``advance``
+    gets the number of bytes that are sent. Raises ``InputError`` if the test cannot run here.
     """
     manifest = backup.manifest
     failed = dict[Key, str]()
@@ -112,6 +113,7 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
     account_configs = {
         name: _account_config(account_limits(backup, saved.account), saved) for name, saved in stream_by_account.items()
     }
+    # one server suffices, unless a consumer demands several replicas
     max_replicas = max((_required_replicas(saved) for saved in stream_by_account.values()), default=1)
     server_count = min(_MAX_SERVERS, max_replicas)
 
@@ -132,9 +134,8 @@ async def restore_test(backup: Backup, known_gaps: Gaps, advance: Callable[[int]
                     async with log_in(user=account) as client:
                         await client.read(ACCOUNT_INFO, object, patience=_START_SECONDS)  # waits for JetStream
                         loader = Loader(client.for_new_streams(), backup, version, advance)
-                        loaded = await _test_stream(
-                            loader, stream_by_account[account], account, Servers(system, server_count)
-                        )
+                        servers = Servers(system, server_count)
+                        loaded = await _test_stream(loader, stream_by_account[account], account, servers)
                         passed.append(loaded)
                 except FAILURES as error:
                     failed[stream_by_account[account].key] = str(error)
@@ -262,6 +263,7 @@ async def _temporary_servers(
     servers = []
     try:
         binary = find_server()
+        # each server needs a free port for clients and one for routes
         with Reservation(2 * count) as reservation:
             ports = reservation.ports
         for index in range(count):
