@@ -45,12 +45,14 @@ def printed_script(name: str) -> str:
 
 
 def _lines(name: str, *, is_guarded: bool) -> list[str]:
-    """Return the lines of the functions that a script calls, directly or not, and then its own."""
+    """Return the lines of a script, preceded by the library functions that it calls, directly or through others."""
     body = _code(name, is_guarded=is_guarded)
-    unused = _library_functions(body, is_guarded=is_guarded)
+    unused_functions = _library_functions(body, is_guarded=is_guarded)
     text = re.sub(_SOURCE, "", body)
-    while called := [function for function in unused if _calls(text, function)]:
-        text = "".join(unused.pop(function) for function in called) + text
+    # each added function can call further ones
+    while called := [function for function in unused_functions if _calls(text, function)]:
+        definitions = [unused_functions.pop(function) for function in called]
+        text = "".join(definitions) + text
     return [line.strip() for line in text.splitlines()]
 
 
@@ -60,19 +62,23 @@ def _calls(code: str, function: str) -> bool:
 
 
 def _library_functions(code: str, *, is_guarded: bool) -> dict[str, str]:
-    """Return the definitions in the libraries that some code sources, and in theirs, by name."""
+    """Return the text of each function in the libraries that some code sources, directly or not, by its name."""
     functions: dict[str, str] = {}
     for library in re.findall(_SOURCE, code):
         library_code = _code(library, is_guarded=is_guarded)
         functions |= _library_functions(library_code, is_guarded=is_guarded)
         for definition in re.finditer(_FUNCTION, library_code):
-            functions[definition[1]] = definition[0]
+            function_name = definition[1]
+            functions[function_name] = definition[0]
     return functions
 
 
 @cache
 def _code(name: str, *, is_guarded: bool) -> str:
-    """Return a file without its comments and empty lines, and with continued lines joined."""
+    """Return the file ``NAME.sh`` without comments and empty lines, and with continued lines joined.
+
+    Without ``is_guarded``, the word ``guarded`` is removed before each command, which then runs as it is written.
+    """
     text = files(__package__).joinpath(f"{name}.sh").read_text("utf-8")
     code = re.sub(r"(?m)^ *(?:#.*)?\n", "", text)
     code = re.sub(r"\\\n *", "", code)

@@ -12,7 +12,7 @@ from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.configuration import Setting
 from symphony_doctor.model.evidence import Seen
 
-_LONGEST_VALUE: Final = 60
+_MAX_VALUE_CHARACTERS: Final = 60
 
 _NUMBER: Final = lazy_pattern(r"\d+[a-zA-Z]*")
 """A value that nats-server reads as a number unless it is quoted: 2m is 2,000,000."""
@@ -22,21 +22,28 @@ _LINE: Final = lazy_pattern(r":(\d+)(?::\d+)?$")
 
 
 def located(change: SettingChange, node: Node, cluster: Cluster) -> SettingChange:
-    """Return a change with the line and the present value on a node, and with the value that it copies."""
+    """Return a change of a setting, completed with the setting's line and present value in a node's files.
+
+    A change that copies the setting from another node becomes one that sets that node's value. Secret and long values
+    are never filled in, because the result is printed.
+    """
     if change.operation == "copy":
-        model = cluster.node(change.value)
-        wanted = _setting(model, change.key) if model is not None else None
-        if wanted is not None and _is_short(wanted):
-            change = replace(change, operation="set", value=_plain(wanted))
+        # the value of such a change is the name of the node to copy from
+        source_node = cluster.node(change.value)
+        source_setting = _setting(source_node, change.key) if source_node is not None else None
+        if source_setting is not None and _is_short(source_setting):
+            change = replace(change, operation="set", value=_plain(source_setting))
     setting = _setting(node, change.key)
     if setting is None:
         return change
-    line = _LINE.search(setting.where)
-    return replace(change, line=int(line[1]) if line else 0, old=_plain(setting) if _is_short(setting) else "")
+    line_match = _LINE.search(setting.where)
+    line_number = int(line_match[1]) if line_match else 0
+    present_value = _plain(setting) if _is_short(setting) else ""
+    return replace(change, line=line_number, old=present_value)
 
 
 def _setting(node: Node, key: str) -> Setting | None:
-    """Return the one setting of that key in a node's files."""
+    """Return the setting with this key in a node's files; ``None`` unless there is exactly one."""
     matches: list[Setting] = []
     for file in (node.nats_config, node.symphony_config):
         if isinstance(file, Seen):
@@ -52,4 +59,4 @@ def _plain(setting: Setting) -> str:
 
 def _is_short(setting: Setting) -> bool:
     """Return whether a value can stand in a sentence: secrets and long values cannot."""
-    return not setting.secret and len(setting.shown) <= _LONGEST_VALUE
+    return not setting.secret and len(setting.shown) <= _MAX_VALUE_CHARACTERS

@@ -60,18 +60,21 @@ def script_command(name: str, *arguments: str) -> FileCommand:
     )
 
 
-def _changing(*words: str) -> FileCommand:
-    """Return a command that changes the paths in its arguments, and does not follow their last names."""
-    return FileCommand(words, ("sh", "-c", script("run_guarded"), "sh", *words))
+def _changing(*arguments: str) -> FileCommand:
+    """Return a command that changes the paths in its arguments. It must not follow a link at the end of such a path."""
+    return FileCommand(arguments, ("sh", "-c", script("run_guarded"), "sh", *arguments))
 
 
-def _reading(*words: str) -> FileCommand:
+def _reading(*arguments: str) -> FileCommand:
     """Return a command that changes no file."""
-    return FileCommand(words, words)
+    return FileCommand(arguments, arguments)
 
 
 def reject_linked_backup(path: str) -> tuple[FileCommand, ...]:
-    """Return the command that must precede one which enters a path, if the path is a backup or inside one."""
+    """Return a command that fails if a backup on the ``path`` is a symbolic link; none if the path has no backup.
+
+    It must precede any command that enters the path.
+    """
     return (script_command("reject_linked_backup", path),) if re.search(_BACKUP_NAME, path) else ()
 
 
@@ -81,18 +84,21 @@ def make_directory(path: str) -> tuple[FileCommand, ...]:
 
 
 def move(path: str, target: str, *, is_on_one_disk: bool) -> tuple[FileCommand, ...]:
-    """Return the commands that move a file or a directory. They fail for a symbolic link and for a mount point.
+    """Return the commands that move a file or a directory to ``target``, and create the target's parent if needed.
 
-    Without ``is_on_one_disk``, the target may be on another file system.
+    They fail for a symbolic link and for a mount point. Without ``is_on_one_disk``, the target may be on another file
+    system, so a script replaces the plain ``mv``.
     """
     commands: list[FileCommand] = []
-    # a server creates no links, and a remedy can move thousands of its files
+    # a server creates no links, and a remedy can move thousands of its files, so those are not checked
     is_made_by_server = "/jetstream/" in path or ".jwt" in posixpath.basename(path)
     if not is_made_by_server:
         commands.append(script_command("reject_link", path))
-    is_sibling = _parent(path) == _parent(target)
-    if not (is_sibling or path.startswith(f"{_parent(target)}/")):
-        commands += make_directory(_parent(target))
+    target_parent = _parent(target)
+    is_sibling = _parent(path) == target_parent
+    target_parent_exists = is_sibling or path.startswith(f"{target_parent}/")
+    if not target_parent_exists:
+        commands += make_directory(target_parent)
     if is_sibling or is_on_one_disk:
         commands.append(_changing("mv", "-T", path, target))
     else:
@@ -116,7 +122,10 @@ def may_replace(step: CopyFiles) -> bool:
 
 
 def kept_by_copy(target: str, members: Sequence[str], mark: str) -> str:
-    """Return the path that keeps the directory which a copy replaces; with ``members``, they are kept below it."""
+    """Return the backup path for the ``target`` that a copy replaces. ``mark`` makes the name unique.
+
+    If only some ``members`` of the target are replaced, their backup is a directory inside it.
+    """
     return f"{target}/replaced.before-{mark}" if members else f"{target}.before-{mark}-copy"
 
 
@@ -126,33 +135,42 @@ def remains_of(partial: str) -> tuple[str, str]:
 
 
 def copy(path: str, target: str, members: Sequence[str] = (), *, kept: str, is_on_one_host: bool) -> CopyCommands:
-    """Return the commands that copy a directory, or its ``members``, with owners and modes.
+    """Return the commands that copy the directory ``path``, or only its ``members``, with owners and modes.
 
-    Symbolic links are followed, so the copy shares no file with its source. An existing target moves to ``kept``;
-    if that is empty, the copy fails. Members always need ``kept``. With ``EVERY_ENTRY``, its name becomes the suffix of
-    each replaced file, because a resolver also reads the JWTs in subdirectories.
+    The copy is made under a temporary name, and takes the place of ``target`` only when it is verified. Symbolic links
+    are followed, so the copy shares no file with its source.
+
+    ``kept`` is the backup path to which an existing target moves. Without one, the copy fails if the target exists. A
+    copy of members always needs one. With ``EVERY_ENTRY``, its last name becomes the suffix of each replaced file
+    instead, because a resolver also reads the JWTs in subdirectories.
     """
     if members:
         return _copy_members(path, target, tuple(members), kept)
     partial = target + PARTIAL_SUFFIX
     stage = _stage_by_cp(path, partial) if is_on_one_host else _stage_by_tar(path, partial, EVERY_ENTRY)
-    keep = (Call(script_command("keep_existing", target, kept)),) if kept else ()
-    return CopyCommands(partial, stage, (*keep, Call(_changing("mv", "-T", partial, target))))
+    move_target_aside = (Call(script_command("keep_existing", target, kept)),) if kept else ()
+    rename = Call(_changing("mv", "-T", partial, target))
+    return CopyCommands(partial, stage, (*move_target_aside, rename))
 
 
-def _copy_members(path: str, target: str, members: Words, kept: str) -> CopyCommands:
-    # inside the target, which can be a mount point
+def _copy_members(path: str, target: str, members: Words, backup_path: str) -> CopyCommands:
+    """Return the commands that copy some ``members`` of a directory into an existing ``target``.
+
+    The entries that they replace get a backup, which is named after ``backup_path``.
+    """
+    # the temporary copy is inside the target, which can be a mount point
     partial = f"{target}/copy{PARTIAL_SUFFIX}"
     if members == EVERY_ENTRY:
-        place = script_command("place_files", partial, target, posixpath.basename(kept))
+        place = script_command("place_files", partial, target, posixpath.basename(backup_path))
     else:
         members = tuple(f"./{posixpath.normpath(member)}" for member in members)
-        place = script_command("place_members", partial, target, kept, *members)
+        place = script_command("place_members", partial, target, backup_path, *members)
     remove = _changing("rm", "-rf", partial)
     return CopyCommands(partial, _stage_by_tar(path, partial, members), (Call(place), Call(remove)))
 
 
 def _stage_by_cp(path: str, partial: str) -> tuple[Call, ...]:
+    """Return the commands that copy a directory to ``partial`` on the same host, sync it, and compare the two."""
     make_parent = () if _parent(path) == _parent(partial) else make_directory(_parent(partial))
     return (
         *map(Call, (*reject_linked_backup(path), *make_parent)),
@@ -163,11 +181,16 @@ def _stage_by_cp(path: str, partial: str) -> tuple[Call, ...]:
 
 
 def _stage_by_tar(path: str, partial: str, members: Words) -> tuple[Call, ...]:
+    """Return the commands that send ``members`` of a directory through tar to ``partial``, sync and verify them.
+
+    The source can be on another node. Each command runs on the target's node, and its ``feed`` on that of the source.
+    """
     archive = _reading("tar", "-C", path, "-chf", "-", *members)
     checksums = script_command("list_checksums", path, *members)
+    # only a feed runs on the node of the source, so a check of the source feeds a command that does nothing
+    source_checks = [Call(_reading("cat"), feed=check) for check in reject_linked_backup(path)]
     return (
-        # only a feed runs on the node of the source
-        *(Call(_reading("cat"), feed=check) for check in reject_linked_backup(path)),
+        *source_checks,
         *map(Call, make_directory(_parent(partial))),
         Call(script_command("stage_archive", partial), feed=archive),
         Call(_reading("sync", "-f", partial)),

@@ -47,48 +47,75 @@ class Manager(Struct, frozen=True):
         return self.after[-1] if self.program is Program.SYSTEMD else DEFAULT_UNIT
 
     def control(self, action: str) -> Command:
-        """Return the command that starts, stops or restarts the node. See ``containers`` for a pod that is known."""
+        """Return the command with which this service manager starts, stops or restarts the node.
+
+        For a pod that the doctor has read, ``containers`` has better commands than this.
+        """
         if self.program is Program.OTHER:
-            # a custom service command may support only start and stop
-            actions = ("stop", "start") if action == "restart" else (action,)
-            first, *second = (command_of(self.template.replace(_ACTION, verb)) for verb in actions)
-            return Command(first.arguments, then=second[0].arguments if second else (), withheld=first.withheld)
+            return self._custom_command(action)
         if self.has_no_pod:
             # only its workload can start it, and the events show why it does not
             return Command((*self.before, "get", "statefulsets,pods,events"), only_reads=True)
         if self.program is Program.KUBERNETES:
-            why = "Kubernetes starts a stopped pod again. Scale its workload down instead" if action == "stop" else ""
-            return Command((*self.before, "delete", "pod", *self.after), withheld=why)
-        sudo = ("sudo",) if self.program is Program.SYSTEMD and "--user" not in self.before else ()
+            # deleting a pod restarts it, so the command is not printed for a stop
+            refusal = ""
+            if action == "stop":
+                refusal = "Kubernetes starts a stopped pod again. Scale its workload down instead"
+            return Command((*self.before, "delete", "pod", *self.after), withheld=refusal)
+        needs_root = self.program is Program.SYSTEMD and "--user" not in self.before
+        sudo = ("sudo",) if needs_root else ()
         return Command((*sudo, *self.before, action, *self.after))
+
+    def _custom_command(self, action: str) -> Command:
+        """Return the operator's own service command for an action. It may support only start and stop."""
+        if action != "restart":
+            command = command_of(self.template.replace(_ACTION, action))
+            return Command(command.arguments, withheld=command.withheld)
+        stop = command_of(self.template.replace(_ACTION, "stop"))
+        start = command_of(self.template.replace(_ACTION, "start"))
+        return Command(stop.arguments, then=start.arguments, withheld=stop.withheld)
 
     def log(self, lines: int) -> tuple[str, ...]:
         """Return the command that prints the last lines of the node's log; with 0, all of them."""
         if self.program in {Program.DOCKER, Program.KUBERNETES}:
-            return (*self.before, "logs", *(("--tail", str(lines)) if lines else ()), *self.after)
-        return ("sudo", "journalctl", "-u", self.unit, *(("-n", str(lines)) if lines else ()), "--no-pager", "--all")
+            limit = ("--tail", str(lines)) if lines else ()
+            return (*self.before, "logs", *limit, *self.after)
+        limit = ("-n", str(lines)) if lines else ()
+        return ("sudo", "journalctl", "-u", self.unit, *limit, "--no-pager", "--all")
 
 
 def manager_of(node: Node | None, services: Mapping[str, str], nodes: Sequence[Node] = ()) -> Manager:
-    """Return the manager of a node; if that is unknown, systemd with the unit of the other ``nodes``.
+    """Return the service manager that starts and stops a node.
 
-    A bundle has no services, but names containers and units.
+    ``services`` has the service commands by node directory, and decides if it has this node. A bundle has none, but
+    names containers and units. So the next choice is the node's container, and the last is systemd, with a unit that
+    is guessed from the other ``nodes`` if the node's own is unknown.
     """
     service = services.get(node.directory or "", "") if node is not None else ""
     pod = pod_of(node)
-    if pod is not None and not service:
-        if pod.namespace:
-            return Manager(Program.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)
-        return Manager(Program.DOCKER, ("docker",), (pod.name,), is_here=True)
-    if node is None or not service:
-        beside = [other for other in nodes if node is not None and node.shares_machine_with(other)]
-        return Manager(after=(unit_of(node, nodes, beside),))
-    template = service.replace("{directory}", shlex.quote(node.host_directory or ""))
-    template = template.replace("{node}", shlex.quote(node.name))
-    is_here = pod is not None or node.directory == node.host_directory
+    if node is not None and service:
+        template = service.replace("{directory}", shlex.quote(node.host_directory or ""))
+        template = template.replace("{node}", shlex.quote(node.name))
+        is_here = pod is not None or node.directory == node.host_directory
+        return _parse_service_command(template, is_here=is_here)
+    if pod is None:
+        on_same_machine = [other for other in nodes if node is not None and node.shares_machine_with(other)]
+        return Manager(after=(unit_of(node, nodes, on_same_machine),))
+    if pod.namespace:
+        return Manager(Program.KUBERNETES, ("kubectl", "-n", pod.namespace), (pod.name,), is_here=True)
+    return Manager(Program.DOCKER, ("docker",), (pod.name,), is_here=True)
+
+
+def _parse_service_command(template: str, *, is_here: bool) -> Manager:
+    """Return the manager for a service command with the placeholder ``{action}``.
+
+    A plain call of systemctl, docker or kubectl is split at the placeholder, so that other commands, such as the one
+    for the log, can be built from its parts. Any other command stays a template.
+    """
     command = command_of(template)
-    words = without_sudo(command.arguments)
-    if command.withheld or _ACTION not in words[1:-1] or words[0] not in _PROGRAMS:
+    arguments = without_sudo(command.arguments)
+    is_known_form = not command.withheld and _ACTION in arguments[1:-1] and arguments[0] in _PROGRAMS
+    if not is_known_form:
         return Manager(Program.OTHER, template=template, is_here=is_here)
-    action_index = words.index(_ACTION)
-    return Manager(_PROGRAMS[words[0]], words[:action_index], words[action_index + 1 :], is_here=is_here)
+    action_index = arguments.index(_ACTION)
+    return Manager(_PROGRAMS[arguments[0]], arguments[:action_index], arguments[action_index + 1 :], is_here=is_here)

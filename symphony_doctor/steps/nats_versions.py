@@ -16,17 +16,20 @@ _NEWER = frozenset({"allow_atomic", "allow_batched", "allow_msg_counter", "allow
 
 
 def has_newer_settings(config: StreamConfig | None) -> bool:
-    """Return whether version 0.2.2 would drop a setting of a stream."""
-    return config is not None and any(
-        path in _NEWER or (path.startswith(("mirror.", "sources.")) and "consumer" in path.split("."))
-        for path, _ in config.settings
-    )
+    """Tell whether version 0.2.2 of the nats command line would drop a setting of a stream."""
+    if config is None:
+        return False
+    for path, _ in config.settings:
+        is_consumer_of_origin = path.startswith(("mirror.", "sources.")) and "consumer" in path.split(".")
+        if path in _NEWER or is_consumer_of_origin:
+            return True
+    return False
 
 
 def keeping_settings(command: Nats, config: StreamConfig | None) -> Nats:
     """Return a ``stream edit`` or ``stream add`` that fails in versions which would drop a setting."""
     if config is None or not has_newer_settings(config):
         return command
-    # it repeats the present value, and came with the last of these settings
+    # this option only repeats the present value; versions that lack any of the newer settings do not know it
     guard = "--allow-fast" if config.shown.get("allow_batched") == "true" else "--no-allow-fast"
     return replace(command, options=(*command.options, guard), version="0.4.0")

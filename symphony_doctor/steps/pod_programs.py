@@ -23,23 +23,28 @@ _PLAIN_VALUE: Final = r"[\w.:-]+"
 """A text without characters that are special to sed or to a shell, apart from the dot."""
 
 
-def in_place_of(words: tuple[str, ...], namespace: str, pod: str, reader: tuple[str, ...]) -> Command | None:
-    """Return the command for a pod if its image may lack a program; ``None`` if the program can run as it is.
+def in_place_of(command_line: tuple[str, ...], namespace: str, pod: str, reader: tuple[str, ...]) -> Command | None:
+    """Return a substitute for a command that was meant for a host, if a pod's image may lack its program.
 
-    ``reader`` is the start of a command that runs a program with the files of the pod.
+    Return ``None`` if the command can run in the pod as it is. ``reader`` is the start of a command line that runs a
+    program with the files of the pod; it is empty if there is none.
     """
     kubectl = ("kubectl", "-n", namespace)
-    program, *arguments = words
+    program, *arguments = command_line
     if program in _OF_HOSTS:
+        # the pod's description has the closest information: its limits, volumes and events
         return Command((*kubectl, "describe", f"pod/{pod}"), only_reads=True)
     if program in _NETWORK_TOOLS:
-        # the first argument of getent is its database
-        own_arguments = arguments[1:] if program == "getent" else arguments
+        # a BusyBox container in the pod's network runs the tool; the first argument of getent is its database
+        tool_arguments = arguments[1:] if program == "getent" else arguments
         debug = ("debug", f"pod/{pod}", "--quiet", "--attach", "--image=busybox", "--profile=baseline", "--")
-        return Command((*kubectl, *debug, *_NETWORK_TOOLS[program], *own_arguments))
+        return Command((*kubectl, *debug, *_NETWORK_TOOLS[program], *tool_arguments))
     if program == "openssl" and "-in" in arguments and reader:
-        position = words.index("-in")
-        return Command((*reader, "cat", words[position + 1]), pipe=(*words[:position], *words[position + 2 :]))
+        # the file is read in the pod, and piped to openssl on the operator's machine
+        position = command_line.index("-in")
+        input_file = command_line[position + 1]
+        without_input = (*command_line[:position], *command_line[position + 2 :])
+        return Command((*reader, "cat", input_file), pipe=without_input)
     return None
 
 
@@ -49,7 +54,7 @@ def change_owner_as_root(pod: Pod, arguments: tuple[str, ...]) -> Command:
     Only root can take a file from another user, so a second pod with the same volumes does it.
     """
     manifest = root_manifest(pod)
-    # the command line has the image and the program
+    # the manifest needs only the mounts of the container, because the command line has its image and its program
     (container,) = manifest["spec"]["containers"]
     manifest["spec"]["containers"] = [{"name": pod.root_name, "volumeMounts": container["volumeMounts"]}]
     options = ("--rm", "--attach", "--restart=Never", f"--image={pod.image}", "--image-pull-policy=IfNotPresent")
@@ -68,27 +73,35 @@ def root_manifest(pod: Pod) -> dict[str, Any]:
     return manifest
 
 
-def feed_for_pod(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Return a filter that adds a missing line end with a program that an image has. Any other filter stays."""
-    return ("grep", ".") if words == ("awk", "1") else words
+def feed_for_pod(feed: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the command line of a filter, changed so that it runs in a pod's image, which can lack awk.
+
+    ``awk 1`` only adds a missing line end, which ``grep .`` does too. Any other filter is returned unchanged.
+    """
+    return ("grep", ".") if feed == ("awk", "1") else feed
 
 
 def edit_object(origin: ObjectKey, change: SettingChange | None) -> Command:
-    """Return the command that edits a key of a ConfigMap or a Secret. It replaces a plain text without an editor."""
+    """Return the command with which a person edits a file that a pod gets from a key of a ConfigMap or a Secret.
+
+    If the ``change`` only replaces one plain text by another, ``sed`` takes the place of the editor.
+    """
     for name in (origin.namespace, origin.name):
         if name.startswith("-"):
             return Command(("kubectl", name), withheld="kubectl would take this name for an option")
-    editor: tuple[str, ...] = ()
+    is_secret = origin.kind == "secret"
+    set_editor: tuple[str, ...] = ()
     if change is not None and is_plain_replacement(change):
-        editor = ("env", f"{'EDITOR' if origin.kind == 'secret' else 'KUBE_EDITOR'}={_sed(change, origin)}")
-    words: tuple[str, ...]
-    if origin.kind != "secret":
-        words = ("kubectl", "-n", origin.namespace, "edit", f"{origin.kind}/{origin.name}")
-    else:
-        # `kubectl edit` would show the file in base64
+        variable = "EDITOR" if is_secret else "KUBE_EDITOR"
+        set_editor = ("env", f"{variable}={_sed(change, origin)}")
+    edit: tuple[str, ...]
+    if is_secret:
+        # `kubectl edit` would show the file in base64, so a script decodes it for the editor
         template = f'go-template={{{{index .data "{origin.key}"|base64decode}}}}'
-        words = ("sh", "-c", printed_script("edit_secret"), "sh", origin.namespace, origin.name, origin.key, template)
-    return Command((*editor, *words), only_reads=True, is_here=True)
+        edit = ("sh", "-c", printed_script("edit_secret"), "sh", origin.namespace, origin.name, origin.key, template)
+    else:
+        edit = ("kubectl", "-n", origin.namespace, "edit", f"{origin.kind}/{origin.name}")
+    return Command((*set_editor, *edit), only_reads=True, is_here=True)
 
 
 def is_plain_replacement(change: SettingChange | None) -> bool:
@@ -99,6 +112,7 @@ def is_plain_replacement(change: SettingChange | None) -> bool:
 
 
 def _sed(change: SettingChange, origin: ObjectKey) -> str:
+    """Return the ``sed`` command that makes a plain replacement when it is called as the editor of a file."""
     # only GNU sed can omit the suffix; the copy of a Secret is in a directory that is removed
     suffix = ".old" if origin.kind == "secret" else ""
     return f"sed -i{suffix} s/{change.old}/{change.value}/g"

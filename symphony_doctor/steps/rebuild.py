@@ -28,35 +28,53 @@ _FROM_FILES: Final = frozenset({Danger.STORE_CHANGE, Danger.RENAME, Danger.SEPAR
 
 
 def rebuild(cluster: Cluster, node: Node) -> Remedy | None:
-    """Return the repair of everything on a node that its peers know; ``None`` if there is nothing, or an obstacle."""
+    """Return the remedy that repairs a node's damaged configuration files and data from its peers.
+
+    Return ``None`` if nothing needs such a repair, or if it is not safe: a person must correct the node's unit first,
+    a part cannot be repaired now, the peers cannot refill the node, or its start would still lose data.
+    """
     if unit_obstacle(cluster, node):
         return None
     files = file_repair(cluster, node)
     data = data_repair(cluster, node)
-    if files.obstacle or data.obstacle or not (files.steps or data.steps or data.needs_start):
+    is_refused = files.obstacle or data.obstacle
+    has_work = files.steps or data.steps or data.needs_start
+    if is_refused or not has_work:
         return None
     if needs_replacement(cluster, node) or _start_loses_data(cluster, node, files, data):
         return None
-    if _keeps_running(cluster, node) and not (data.steps or data.needs_start or files.loss):
+
+    changes_store_or_process = data.steps or data.needs_start or files.loss
+    if _keeps_running(cluster, node) and not changes_store_or_process:
         return Remedy(_title(node, files, data), (*data.owners, *files.steps), Risk.DISRUPTIVE, rebuilds=node.name)
+    return _rebuild_with_stop(cluster, node, files, data)
+
+
+def _rebuild_with_stop(cluster: Cluster, node: Node, files: Part, data: Part) -> Remedy:
+    """Return the remedy that stops a node, repairs its ``data`` and its configuration ``files``, and starts it.
+
+    If other nodes must rejoin before this one, the start is left to the operator, with a note that names them.
+    """
     start = unit_start(node)
-    late_owners = owners_after_stop(node) if start is not None and start.changes_user else ()
+    # a server that runs as another user than its unit's creates files until it stops
+    late_owner_changes = owners_after_stop(node) if start is not None and start.changes_user else ()
     # the files come last, so that an interrupted rebuild is offered again instead of a plain start
-    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *late_owners, *data.steps, *files.steps]
-    earlier = peers_to_start_first(cluster, node)
-    if not earlier:
+    steps: list[AnyStep] = [*data.owners, Stop(node=node.name), *late_owner_changes, *data.steps, *files.steps]
+
+    follow_ups: tuple[str, ...] = ()
+    if earlier_peers := peers_to_start_first(cluster, node):
+        follow_ups = (f"Start it only after {join_names(earlier_peers)}",)
+    else:
         steps.append(Start(node=node.name, is_prepared=True))
-    # no wait would end while this node or another one stays down
-    if not earlier and not any(other.is_down for other in cluster.nodes if other is not node):
-        steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
-    return Remedy(
-        _title(node, files, data),
-        tuple(steps),
-        Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE,
-        rebuilds=node.name,
-        follow_ups=(f"Start it only after {join_names(earlier)}",) if earlier else (),
-        costs=tuple(filter(None, (files.loss, _lost_with_disk(cluster, node)))),
-    )
+        # the wait would never end while another node stays down
+        is_other_node_down = any(other.is_down for other in cluster.nodes if other is not node)
+        if not is_other_node_down:
+            steps.append(Wait(heading=f"Wait until {node.name} is healthy"))
+
+    title = _title(node, files, data)
+    risk = Risk.DESTRUCTIVE if files.loss else Risk.DISRUPTIVE
+    costs = tuple(cost for cost in (files.loss, _lost_with_disk(cluster, node)) if cost)
+    return Remedy(title, tuple(steps), risk, rebuilds=node.name, follow_ups=follow_ups, costs=costs)
 
 
 def _keeps_running(cluster: Cluster, node: Node) -> bool:
@@ -69,7 +87,10 @@ def _keeps_running(cluster: Cluster, node: Node) -> bool:
 
 
 def _lost_with_disk(cluster: Cluster, node: Node) -> str:
-    """Name the positions of consumers and the streams in memory that only a node without a store had."""
+    """Return a sentence on the data that was lost with the store of a node that is down; empty if none was.
+
+    These are the positions of consumers and the streams in memory that no other node has.
+    """
     if not node.is_down or held_streams(node):
         return ""
     lost = [loss.words for loss in lost_with(cluster, Operation.REPLACE, (node.name,)) if isinstance(loss, OnlyCopy)]
@@ -77,23 +98,34 @@ def _lost_with_disk(cluster: Cluster, node: Node) -> str:
 
 
 def _title(node: Node, files: Part, data: Part) -> str:
+    """Return the title of a rebuild, which names the repaired parts. Without any, it only changes owners."""
     names = join_names([*files.names, *data.names])
     if not names:
-        return f"{owner_repair(node).title}, and {'start' if node.is_down else 'restart'} {node.name}"
-    owner = ", and give its data to the user that runs Symphony" if data.owners else ""
-    return f"Rebuild {names} of {node.name} from its peers{owner}"
+        verb = "start" if node.is_down else "restart"
+        return f"{owner_repair(node).title}, and {verb} {node.name}"
+    owner_clause = ", and give its data to the user that runs Symphony" if data.owners else ""
+    return f"Rebuild {names} of {node.name} from its peers{owner_clause}"
 
 
 def _start_loses_data(cluster: Cluster, node: Node, files: Part, data: Part) -> bool:
-    """Tell whether the start of a node would destroy data, even after the rebuild."""
+    """Tell whether the start of a node could destroy data, even after the repair of its ``files`` and its ``data``.
+
+    The prediction is for the node as it is now, so the dangers that the repair removes are ignored.
+    """
     prediction = Prediction(cluster)
     new_names = {step.server_name for step in files.steps if isinstance(step, DeriveConfiguration)}
     is_renamed = bool(new_names - {node.peer_name})
     if is_renamed:
+        # a new server name endangers the unreplicated streams that the node has under another node's name
         copies = second_copies(cluster, node, prediction.assignments)
         if isinstance(copies, Missing) or copies:
             return True
-    removed = _FROM_FILES if files.steps and damage_of(cluster, node) else frozenset()
-    removed |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE} if data.refills else set()
+
+    removed_dangers: set[Danger] = set()
+    if files.steps and damage_of(cluster, node):
+        removed_dangers |= _FROM_FILES
+    if data.refills:
+        removed_dangers |= {Danger.FILES_GONE, Danger.STORE_CHANGE, Danger.STORE_GONE}
     risks = prediction.forecast(Operation.START, (node.name,)).risks
-    return any(not isinstance(risk, Loss) or risk.danger not in removed for risk in risks)
+    are_all_removed = all(isinstance(risk, Loss) and risk.danger in removed_dangers for risk in risks)
+    return not are_all_removed

@@ -22,37 +22,48 @@ from symphony_doctor.model.units import unit_start
 from symphony_doctor.safety.node_store import aside_base, denied_data
 from symphony_doctor.safety.store_damage import META_GROUP, StoreDamage, StoreDamages
 
-_START_ERROR: Final = 2.0
-"""Seconds by which the start of a process can be too early."""
+_START_TOLERANCE_SECONDS: Final = 2.0
+"""Seconds by which the reported start of a process can be too early."""
 
 
 def data_repair(cluster: Cluster, node: Node) -> Part:
-    """Return the changes to the data of a node. A node without a store needs none: it starts empty."""
+    """Return the part of a node's rebuild that repairs its data: the owners, the account JWTs, and a torn store.
+
+    A node without a store needs no repair of it: it starts empty. If the other nodes cannot refill a torn store now,
+    the result has only the reason, in ``obstacle``.
+    """
     damage = StoreDamages(cluster).of(node)
     if damage.obstacle:
         return Part(obstacle=damage.obstacle)
-    accounts = tuple(_copy_accounts(cluster, node))
-    names = ["the account JWTs"] if accounts else []
-    names += ["the store"] if damage.exists or (accounts and _has_no_store(node)) else []
+    account_steps = tuple(_copy_accounts(cluster, node))
+    # the names are for the title of the remedy
+    names = []
+    if account_steps:
+        names.append("the account JWTs")
+    if damage.exists or (account_steps and _has_no_store(node)):
+        names.append("the store")
     return Part(
-        tuple(names),
-        (*accounts, *_refill(cluster, node, damage)),
-        owners=_give_back(node),
-        needs_start=bool(denied_data(node)) and _has_failed(node),
+        names=tuple(names),
+        steps=(*account_steps, *_move_torn_parts(cluster, node, damage)),
+        owners=_owner_changes(node),
+        needs_start=bool(denied_data(node)) and _needs_start_for_owner_change(node),
         refills=damage.exists,
     )
 
 
 def owner_repair(node: Node) -> Remedy:
     """Return the repair of the owners alone. The node neither stops nor starts."""
-    return Remedy(f"Give the data of {node.name} to the user that runs Symphony", _give_back(node))
+    return Remedy(f"Give the data of {node.name} to the user that runs Symphony", _owner_changes(node))
 
 
 def owners_after_stop(node: Node) -> tuple[ChangeOwner, ...]:
-    """Return the repair of the owners for a server that runs as another user: it creates files until it ends."""
+    """Return the steps that give a stopped node's data to the user that is to run its server.
+
+    If the server has run as another user, they cover its whole store, because it has created files until it stopped.
+    """
     start = unit_start(node)
     user = _user(node)
-    steps = list(_give_back(node))
+    steps = list(_owner_changes(node))
     if start is None or user is None or not start.changes_user:
         return tuple(steps)
     if isinstance(node.store, Seen):
@@ -60,7 +71,8 @@ def owners_after_stop(node: Node) -> tuple[ChangeOwner, ...]:
     return tuple(dict.fromkeys(steps))
 
 
-def _give_back(node: Node) -> tuple[ChangeOwner, ...]:
+def _owner_changes(node: Node) -> tuple[ChangeOwner, ...]:
+    """Return the steps that give the server's user the data that it cannot use; none if that user is unknown."""
     user = _user(node)
     if user is None:
         return ()
@@ -71,79 +83,119 @@ def _user(node: Node) -> int | None:
     return node.instance.value.user if isinstance(node.instance, Seen) else None
 
 
-def _has_failed(node: Node) -> bool:
-    """Tell whether a server may have given up data that another user owns. It uses that only after its next start."""
-    if not node.is_up or (isinstance(node.health, Seen) and not node.health.value.ok):
+def _needs_start_for_owner_change(node: Node) -> bool:
+    """Tell whether a server may have given up on data that another user owns, and so uses it only after a new start.
+
+    That is ruled out only if the server runs and is healthy, the owner has changed after its start, and its log was
+    read and has no permission error of the store.
+    """
+    is_unhealthy = isinstance(node.health, Seen) and not node.health.value.ok
+    if not node.is_up or is_unhealthy:
         return True
     started_at = node.instance.get().started_at
-    if started_at is None or any((data.changed_at or 0.0) < started_at + _START_ERROR for data in denied_data(node)):
+    if started_at is None:
+        return True
+    latest_start = started_at + _START_TOLERANCE_SECONDS
+    was_denied_at_start = any((data.changed_at or 0.0) < latest_start for data in denied_data(node))
+    if was_denied_at_start:
         return True
     logs = items_of(node.log)
-    all_events = chain.from_iterable(log.events for log in logs)
-    events = (event for event in all_events if event.kind is LogKind.STORE)
-    return not logs or any(event.about == FatalReason.PERMISSION for event in events)
+    if not logs:
+        return True
+    events = chain.from_iterable(log.events for log in logs)
+    return any(event.kind is LogKind.STORE and event.about == FatalReason.PERMISSION for event in events)
 
 
 def _has_no_store(node: Node) -> bool:
+    """Tell whether a node's store is known to be absent, or has no account."""
     return node.store.is_absence if isinstance(node.store, Missing) else not node.store.value.accounts
 
 
-def _refill(cluster: Cluster, node: Node, damage: StoreDamage) -> Iterator[AnyStep]:
+def _move_torn_parts(cluster: Cluster, node: Node, damage: StoreDamage) -> Iterator[AnyStep]:
+    """Yield the steps that move the torn parts of a stopped node's store aside, so that it copies them from its peers.
+
+    These are the Raft logs of the damaged groups, and the message directories of the streams that have lost their
+    messages. A store without damage needs no step.
+    """
     if not damage.exists:
         return
-    logs = f"{system_account(cluster)}/_js_"
+    raft_directory = f"{system_account(cluster)}/_js_"
     groups = [META_GROUP] if damage.is_meta_torn else []
-    groups += (torn.group for torn in damage.streams if torn.group)
+    groups += [torn.group for torn in damage.streams if torn.group]
     # the logs go first: an interrupted move must not leave a log without its messages
-    parts = [f"{logs}/{group}" for group in groups]
-    if node.is_up and _has_no_store(node):
-        parts = [logs]
-    present = {(directory.account, directory.name) for directory in items_of(node.stream_directories)}
-    keys = (torn.key for torn in damage.streams if not torn.has_messages)
-    # the positions of consumers stay
-    parts += (f"{key.account}/streams/{key.name}/msgs" for key in keys if (key.account, key.name) in present)
+    parts = [f"{raft_directory}/{group}" for group in groups]
+    has_lost_store_while_running = node.is_up and _has_no_store(node)
+    if has_lost_store_while_running:
+        parts = [raft_directory]
+
+    stored_streams = {(directory.account, directory.name) for directory in items_of(node.stream_directories)}
+    without_messages = [torn.key for torn in damage.streams if not torn.has_messages]
+    for key in without_messages:
+        if (key.account, key.name) in stored_streams:
+            # only the messages move, so the positions of the consumers stay
+            parts.append(f"{key.account}/streams/{key.name}/msgs")
+
+    backup_path = Aside(aside_base(node, damage.store))
     heading = "Move the torn parts of the store aside"
-    yield MoveTorn(damage.store, tuple(parts), Aside(aside_base(node, damage.store)), node=node.name, heading=heading)
+    yield MoveTorn(damage.store, tuple(parts), backup_path, node=node.name, heading=heading)
     if damage.streams or node.is_up:
         yield Pause(int(timing.ELECTION), heading="Wait until the other nodes have elected their leaders")
 
 
 def _copy_accounts(cluster: Cluster, node: Node) -> Iterator[AnyStep]:
-    """Yield the steps that fill a resolver directory that is absent, or has only the JWTs from nats.config.
+    """Yield the steps that copy the account JWTs from a peer to a node that has lost them; none if no peer has any.
 
-    A server looks up the accounts of its streams when it starts, before it has routes, and does not try again.
+    A server looks up the accounts of its streams when it starts, before it has routes, and does not try again. So the
+    JWTs must be in its resolver directory before that start.
     """
-    own = node.account_files
-    preloaded = {entry.account for entry in items_of(node.preload)}
-    has_users = any(account.key not in preloaded for account in cluster.accounts)
-    usual = preloaded if has_users else set()
-    is_empty = own.is_absence if isinstance(own, Missing) else all(file.account in usual for file in own.value)
-    peers = [peer for peer in cluster.nodes if peer is not node and _whole_jwts(cluster, peer)]
-    if not is_empty or not peers:
+    has_lost_jwts = _has_lost_jwts(cluster, node)
+    peers = [peer for peer in cluster.nodes if peer is not node and _valid_jwt_count(cluster, peer)]
+    if not has_lost_jwts or not peers:
         return
-    source = max(peers, key=lambda peer: (peer.is_up, _whole_jwts(cluster, peer)))
+    # prefer a running peer, and then the one with the most JWTs
+    source = max(peers, key=lambda peer: (peer.is_up, _valid_jwt_count(cluster, peer)))
     target = _resolver_directory(node, source)
     heading = f"Copy the account JWTs of {source.name}"
     yield MakeDirectory(target, node=node.name, heading=heading)
-    yield CopyFiles(source.account_files.where, node.name, target, (".",), node=source.name, heading=heading)
+    yield CopyFiles(source.account_files.where, node.name, target, members=(".",), node=source.name, heading=heading)
     if user := _user(node):
         yield ChangeOwner(target, user, node=node.name, heading=heading)
 
 
-def _whole_jwts(cluster: Cluster, peer: Node) -> int:
-    """Return the number of valid JWTs of a node with the identity of the cluster."""
+def _has_lost_jwts(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node's resolver directory is absent or empty.
+
+    If the cluster has further accounts, a directory with only the JWTs that nats.config preloads counts as empty too.
+    """
+    files = node.account_files
+    if isinstance(files, Missing):
+        return files.is_absence
+    preloaded = {entry.account for entry in items_of(node.preload)}
+    has_further_accounts = any(account.key not in preloaded for account in cluster.accounts)
+    ignored_accounts = preloaded if has_further_accounts else set()
+    return all(file.account in ignored_accounts for file in files.value)
+
+
+def _valid_jwt_count(cluster: Cluster, peer: Node) -> int:
+    """Return the number of valid account JWTs in a node's files; 0 unless it has the cluster's system account."""
     is_member = isinstance(peer.system_account, Seen) and peer.system_account.value == system_account(cluster)
     return sum(isinstance(file.token, Token) for file in items_of(peer.account_files)) if is_member else 0
 
 
 def _resolver_directory(node: Node, source: Node) -> str:
-    """Return the resolver directory in the nats.config of a node, else the one in a derived nats.config."""
+    """Return the directory on a node that gets the account JWTs of the peer ``source``.
+
+    It is the one that the node's nats.config names. Without that, it is the one that a nats.config derived from the
+    peer will name.
+    """
     resolver = node.nats_config.value.resolver if isinstance(node.nats_config, Seen) else None
     if resolver is not None and resolver.directory is not None:
         return node.account_files.where
-    theirs = source.account_files.where
-    home = source.host_directory or ""
-    if theirs.startswith(f"{home}/"):
-        return posixpath.relpath(theirs, home)
-    # on one machine, that path is the peer's own directory
-    return node.account_files.where if machine_of(node) == machine_of(source) else theirs
+    source_resolver = source.account_files.where
+    source_directory = source.host_directory or ""
+    if source_resolver.startswith(f"{source_directory}/"):
+        # the same place within the node's own directory
+        return posixpath.relpath(source_resolver, source_directory)
+    # two nodes on one machine cannot share that path
+    shares_machine = machine_of(node) == machine_of(source)
+    return node.account_files.where if shares_machine else source_resolver

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.container_files import describe_keys, origin_of
@@ -29,66 +29,100 @@ from symphony_doctor.safety.tls_nodes import tls_nodes, tls_repair_of
 
 
 def file_repair(cluster: Cluster, node: Node) -> Part:
-    """Return the step that derives the damaged files of a node from those of its peers."""
+    """Return the part of a node's rebuild that derives its damaged configuration and TLS files from its peers.
+
+    The part is empty if no file needs that. If the repair is not possible or not safe, it has only the reason, in
+    ``obstacle``.
+    """
     damage = damage_of(cluster, node)
-    files = tuple(damaged.file for damaged in damage)
+    damaged_files = tuple(damaged.file for damaged in damage)
+    derives_nats_config = NATS in damaged_files
+    # ``tls.sources`` has the TLS files that peers can supply, and ``tls.instruction`` a task that only a person can do
     tls = tls_repair_of(cluster, node)
     # a derived nats.config may name other TLS files, which the plan then examines
-    if tls.instruction and NATS not in files:
+    if tls.instruction and not derives_nats_config:
         return Part(obstacle=tls.instruction)
     if not damage and not tls.sources:
         return Part()
+
     tls_files = tls_nodes(cluster)[node.name].files.by_setting if tls.sources else {}
-    changed = (*files, *(tls_files[setting].path for setting in tls.sources))
-    if origins := list(filter(None, (origin_of(node, file) for file in changed))):
-        return Part(obstacle=f"{node.name} gets its files from {describe_keys(origins)}")
-    if has_identity_conflict(cluster, node):
-        return Part(obstacle=f"{node.name} has another identity")
-    if unknown_streams(cluster, node):
-        return Part(obstacle=f"{node.name} has streams that the cluster does not know, and would delete them")
-    name = own_name(cluster, node)
+    tls_paths = [tls_files[setting].path for setting in tls.sources]
+    if refusal := _why_files_must_stay(cluster, node, [*damaged_files, *tls_paths]):
+        return Part(obstacle=refusal)
+    server_name = own_name(cluster, node)
     routes = route_plan(cluster, node)
-    if name is None or routes is None:
+    if server_name is None or routes is None:
         return Part(obstacle=f"the peers of {node.name} do not show its server name and its address")
-    if NATS not in files and cannot_start(node) and not tls.sources:
+    would_still_not_start = not derives_nats_config and cannot_start(node) and not tls.sources
+    if would_still_not_start:
         return Part(obstacle=f"{node.name} cannot start with its {NATS}, and its peers do not show the right one")
-    store = known_store(node) if NATS in files else ""
-    tls_peers = tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name)
+
     derive = DeriveConfiguration(
-        damage,
-        name,
-        routes.own,
-        routes.others,
-        store,
-        tls_peers,
-        _user(node),
+        files=damage,
+        server_name=server_name,
+        address=routes.own,
+        routes=routes.others,
+        store=known_store(node) if derives_nats_config else "",
+        tls_peers=tuple((peer.name, peer.host) for peer in tls_nodes(cluster).values() if peer.name != node.name),
+        user=_user(node),
         has_neighbour=any(are_units_of_one_host(node, other) for other in cluster.nodes),
         last_ports=last_ports(node),
         node=node.name,
     )
+    return _with_diverged_streams(cluster, node, derive)
+
+
+def _why_files_must_stay(cluster: Cluster, node: Node, paths: Sequence[str]) -> str:
+    """Return why the files at ``paths`` must not be replaced by ones derived from a node's peers; empty if they may."""
+    origins = [origin_of(node, path) for path in paths]
+    kubernetes_objects = [origin for origin in origins if origin]
+    if kubernetes_objects:
+        return f"{node.name} gets its files from {describe_keys(kubernetes_objects)}"
+    if has_identity_conflict(cluster, node):
+        return f"{node.name} has another identity"
+    if unknown_streams(cluster, node):
+        return f"{node.name} has streams that the cluster does not know, and would delete them"
+    return ""
+
+
+def _with_diverged_streams(cluster: Cluster, node: Node, derive: DeriveConfiguration) -> Part:
+    """Return the part of a rebuild with the step ``derive``, after any step for streams that the node created alone.
+
+    A node without routes creates replicated streams again, with other messages under the same sequences. No server
+    notices that after it has rejoined. So these streams are moved aside first, and the node copies them from its peers.
+    """
     diverged = made_alone(cluster, node)
     if not diverged:
         return Part(derive.names, (derive,))
     if not _can_refill(cluster, node, diverged):
         return Part(obstacle=f"too few other nodes are up with the streams that {node.name} created again")
-    # an instance that starts creates its own buckets, whether or not a user writes to them
-    of_users = sorted({key.name for key in diverged if key.account != cluster.symphony_account})
-    loss = f"What clients wrote to {first_few(of_users, 3)} on {node.name} while it ran alone is only kept aside"
+    # Symphony creates its own buckets at each start, whether or not a user writes to them, so they are not a loss
+    user_streams = sorted({key.name for key in diverged if key.account != cluster.symphony_account})
+    loss = ""
+    if user_streams:
+        names = first_few(user_streams, 3)
+        loss = f"What clients wrote to {names} on {node.name} while it ran alone is only kept aside"
     # the streams go first: with the new file, an interrupted rebuild would no longer see them as made alone
     steps = (_move_aside(cluster, node, diverged), derive)
-    return Part((*derive.names, plural(len(diverged), "stream")), steps, loss=loss if of_users else "")
+    return Part((*derive.names, plural(len(diverged), "stream")), steps, loss=loss)
 
 
 def _user(node: Node) -> int | None:
+    """Return the user that runs a node's server, and so must be able to read its TLS files; ``None`` if unknown."""
     if isinstance(node.nats_config, Seen) and node.nats_config.value.tls_files is not None:
         return node.nats_config.value.tls_files.user
     return node.instance.value.user if isinstance(node.instance, Seen) else None
 
 
 def _can_refill(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -> bool:
-    holders = [other for other in cluster.nodes if other is not node and other.is_up]
-    holders = [other for other in holders if held_streams(other).issuperset(groups)]
-    return len(holders) >= cluster.majority and all(re.fullmatch(GROUP_NAME, group) for group in groups.values())
+    """Tell whether a node can copy some streams again: a majority of the nodes are running peers that have them all.
+
+    ``groups`` has the name of each stream's Raft group. It must be valid, because it becomes part of a path.
+    """
+    running_peers = [other for other in cluster.nodes if other is not node and other.is_up]
+    replica_nodes = [peer for peer in running_peers if held_streams(peer).issuperset(groups)]
+    has_majority = len(replica_nodes) >= cluster.majority
+    return has_majority and all(re.fullmatch(GROUP_NAME, group) for group in groups.values())
 
 
 def _move_aside(cluster: Cluster, node: Node, groups: Mapping[StreamKey, str]) -> MoveTorn:

@@ -1,4 +1,4 @@
-"""Turns each scaling of a remedy into a ``nats`` command where that is safe, else into the doctor's own command."""
+"""Printing each scaling of a remedy as a ``nats`` command where that is safe, else as the doctor's own command."""
 
 from __future__ import annotations
 
@@ -26,16 +26,20 @@ class Scalings:
         self._plain = PlainScaling(cluster)
 
     def left_to_action(self, remedy: Remedy) -> Remedy | None:
-        """Return a remedy without commands if only its action can scale safely; ``None`` if its steps are printed.
+        """Return a version of a remedy without commands, if a person must not do its scaling by hand.
 
-        The planner adds the command of `fix`, or its reason for a refusal.
+        Its title then gives the reason: the stream cannot be scaled yet at all, or only the doctor's action does it
+        safely. The planner adds the command of `fix`, or its reason for a refusal. Return ``None`` if the remedy's
+        steps can be printed, or if it has no action.
         """
         if remedy.action is None:
             return None
+        # only a scaling that the remedy's action performs has a goal
         scalings = [step for step in remedy.procedure if isinstance(step, ScaleStream) and step.goal]
         for step in scalings:
-            if obstacle := self._plain.obstacle(step):
-                title, *tasks = statements(f"Do not scale the stream yet: {obstacle}")
+            if refusal := self._plain.obstacle(step):
+                # the first statement becomes the title, and the others are tasks to do first
+                title, *tasks = statements(f"Do not scale the stream yet: {refusal}")
                 return replace(remedy, title=title, preconditions=(*tasks, *remedy.preconditions), commands=())
         for step in scalings:
             if hazard := self._hazard(step):
@@ -43,35 +47,43 @@ class Scalings:
         return None
 
     def resolved(self, steps: Iterable[AnyStep]) -> Iterator[AnyStep]:
-        """Yield some steps with each safe scaling as a ``nats`` command.
+        """Yield the steps of a remedy, with a ``nats`` command in place of each scaling that is safe by hand.
 
-        A scaling that stays is for ``FIX_REPLICAS``, which deals with all streams, so only one of a row stays.
-        The steps end before replicas are given up in an unsafe way, or for replicas that cannot be added again.
+        An unsafe scaling up stays a ``ScaleStream`` step, which is printed as the doctor's ``fix`` command. That
+        command handles all streams, so only the first of consecutive ones is yielded.
+
+        If a scaling down is unsafe, or its replicas could not be added again, a warning takes its place and ends the
+        steps.
         """
-        every = tuple(steps)
-        is_left_to_fix = False
-        for step in every:
+        all_steps = tuple(steps)
+        has_yielded_fix = False
+        for step in all_steps:
             if not isinstance(step, ScaleStream):
-                is_left_to_fix = False
+                has_yielded_fix = False
                 yield step
-            elif reason := self._why_not_fewer(step, every):
+            elif reason := self._why_not_fewer(step, all_steps):
                 yield ByHand(heading=f"Do not scale {step.stream} down now: {reason}")
                 return
             elif not self._hazard(step):
                 yield self._request(step)
-            elif not is_left_to_fix:
-                is_left_to_fix = True
+            elif not has_yielded_fix:
+                has_yielded_fix = True
                 yield step
 
     def _why_not_fewer(self, step: ScaleStream, steps: tuple[AnyStep, ...]) -> str:
+        """Return why a scaling must not remove replicas; empty if it may, or if it adds replicas.
+
+        It must not if it is unsafe itself, or if any scaling among the remedy's ``steps`` cannot add its replicas.
+        """
         if step.replicas > step.had:
             return ""
         for other in steps:
-            if isinstance(other, ScaleStream) and (obstacle := self._plain.obstacle(other)):
-                return obstacle
+            if isinstance(other, ScaleStream) and (refusal := self._plain.obstacle(other)):
+                return refusal
         return self._hazard(step)
 
     def _hazard(self, step: ScaleStream) -> str:
+        """Return what can go wrong if a person does a scaling with the nats command line; empty if it is safe."""
         if hazard := self._plain.hazard(step):
             return hazard
         if step.replicas > step.had and self._request(step).asks:
@@ -79,6 +91,7 @@ class Scalings:
         return ""
 
     def _request(self, step: ScaleStream) -> Nats:
+        """Return the step with the ``nats`` command that changes the replica count of a stream."""
         stream = self._cluster.stream(step.account, step.stream)
         command = edit_stream(step.stream, stream.config if stream else None, "--replicas", step.replicas)
         return replace(command, account=step.account, node=step.node, heading=step.heading, discards=step.discards)

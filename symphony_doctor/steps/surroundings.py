@@ -31,8 +31,8 @@ class Access(Struct, frozen=True):
 
     def on_node(self) -> Access:
         """Return the access of the nats command line on a node, which has none of this machine's files."""
-        making = ("sudo", *self.make_credentials[:2]) if self.make_credentials else ()
-        return Access(self.server, has_logins=self.has_logins, make_credentials=making)
+        make_credentials = ("sudo", *self.make_credentials[:2]) if self.make_credentials else ()
+        return Access(self.server, has_logins=self.has_logins, make_credentials=make_credentials)
 
 
 class Surroundings(Struct, frozen=True):
@@ -48,16 +48,22 @@ class Surroundings(Struct, frozen=True):
 
 
 def completed(access: Access, cluster: Cluster) -> Access | None:
-    """Return the access with a server that answers, and without refused credentials; ``None`` if no node is known."""
-    servers = [node for node in cluster.nodes if node.client_url and isinstance(node.greeting, Seen)]
-    if not access.server and servers:
-        # prefer another address than loopback, which certificates do not name
-        named = [node for node in servers if access.tls and not (node.client_url or "").startswith("127.0.0.1:")]
-        access = replace(access, server=(named or servers)[0].client_url or "")
+    """Return the access for printed commands, corrected by what the diagnosis has observed.
+
+    It gets the address of a server that responds, if it had none. It loses the system credentials if the servers have
+    refused them, and needs no login if they require none. Return ``None`` if no address of any server is known.
+    """
+    responding = [node for node in cluster.nodes if node.client_url and isinstance(node.greeting, Seen)]
+    if not access.server and responding:
+        # with TLS, prefer another address than loopback, which certificates do not name
+        not_on_loopback = [node for node in responding if not (node.client_url or "").startswith("127.0.0.1:")]
+        candidates = not_on_loopback if access.tls and not_on_loopback else responding
+        access = replace(access, server=candidates[0].client_url or "")
     if not access.server and not any(node.client_url for node in cluster.nodes):
         return None
-    # credentials count as refused only if a server responded
-    if servers and not any(isinstance(node.server, Seen) for node in cluster.nodes):
+    # credentials count as refused if servers have responded, and none has reported on itself
+    are_credentials_refused = responding and not any(isinstance(node.server, Seen) for node in cluster.nodes)
+    if are_credentials_refused:
         access = replace(access, credentials=())
-    is_open = bool(servers) and not any(node.greeting.get().auth_required for node in servers)
-    return replace(access, has_logins=access.has_logins and not is_open)
+    needs_no_login = bool(responding) and not any(node.greeting.get().auth_required for node in responding)
+    return replace(access, has_logins=access.has_logins and not needs_no_login)

@@ -154,7 +154,7 @@ class Writer(LiveBucket, frozen=True):
                 await for_each(restore_key, writable, self.at_once)
         # a failed object can leave uploaded chunks behind
         if any(key.error for key in keys):
-            await self.sweep([step_id])
+            await self.remove_orphaned_chunks([step_id])
 
     async def _save_for_undo(self, handle: int, key: Key) -> None:
         """Append a key's current message to the undo file, or set its ``error`` if it changed since the comparison."""
@@ -245,7 +245,7 @@ class Writer(LiveBucket, frozen=True):
                 return b"Nats-Expected-Last-Sequence: %d" % info.state.last_seq
         return b"Nats-Expected-Last-Subject-Sequence: %d" % revision
 
-    async def sweep(self, step_ids: Collection[str]) -> None:
+    async def remove_orphaned_chunks(self, step_ids: Collection[str]) -> None:
         """Remove the chunks that failed or undone restores have uploaded to an object store, if no object uses them.
 
         ``step_ids`` are the IDs of those restores in the journal. The subject of a chunk shows which restore has
@@ -285,7 +285,7 @@ class Writer(LiveBucket, frozen=True):
                 if changes:
                     await self._require_room_to_revert(changes)
                     await for_each(partial(self._revert, step_id, failures), changes)
-        await self.sweep([step_id])
+        await self.remove_orphaned_chunks([step_id])
         return {self.bucket.name(subject): reason for subject, reason in failures.items()}
 
     async def _changes_since(self, former_messages: list[Message]) -> list[_ChangedKey]:

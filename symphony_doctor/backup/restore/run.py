@@ -88,7 +88,7 @@ class Restore(Struct, dict=True):
     _upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_STREAMS_AT_ONCE))
     _large_upload_slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_LARGE_STREAMS_AT_ONCE))
 
-    async def carry_out(self) -> Result:
+    async def execute(self) -> Result:
         """Execute the plan: push the accounts' JWTs, then restore the streams. The journal records start and end.
 
         A failure affects only its account or stream, and is noted in the returned result.

@@ -262,7 +262,7 @@ class KeyCommand(Struct, frozen=True):
                 last_entries = last_entry_by_step(session.journal.entries()).values()
                 restores = [entry for entry in last_entries if entry.action == ACTION]
                 unfinished_steps = [entry.step for entry in restores if entry.phase in {BEGAN, FAILED}]
-                await writer.sweep(unfinished_steps)
+                await writer.remove_orphaned_chunks(unfinished_steps)
         if comparison.pending:
             await writer.check(comparison, comparison.pending)
 

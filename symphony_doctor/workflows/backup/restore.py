@@ -256,7 +256,7 @@ async def carry_out(
             progress=Progress(len(sizes), sum(sizes), tell=session.dialogue.warn),
             history=history,
         )
-        return await execution.carry_out()
+        return await execution.execute()
 
 
 async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSession) -> dict[Key, bool | None]:
