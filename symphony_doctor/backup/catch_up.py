@@ -232,10 +232,11 @@ class CatchUp:
         return ""
 
     def _write(self, selection: Selection, write: Callable[[bytes], object]) -> dict[str, Any]:
-        """Write an archive of the selected messages from the snapshot and from the spool. Return its counts.
+        """Write the completed archive of a bucket, with only the selected messages, and return its counts.
 
-        The catalog has a row for each message: first those of the snapshot, for which ``_blocks`` has the block number,
-        then those that were read from the live stream into the spool file. ``write`` gets the archive's bytes.
+        The catalog is a table with a row for each message that was read. Its first rows are those of the snapshot,
+        for which ``_blocks`` has the block number. The others were read from the live stream into the spool file.
+        The new archive has the format of the snapshot, and ``write`` gets its bytes.
         """
         catalog = self._catalog
         is_selected = bytearray(len(catalog.sequences))

@@ -192,10 +192,13 @@ class _Fillers:
                 await self._client.update_stream({**staging, "max_bytes": max_bytes + _FILLER_BYTES * max_fillers})
 
     async def fill(self, start: int, end: int) -> None:
-        """Use up each sequence in ``range(start, end)`` with an empty message, a filler, and purge them in batches.
+        """Advance a stream that is being restored past the deleted messages in ``range(start, end)``.
 
-        If a ``Nats-Expected-`` header of a later message refers to the sequence, the filler gets the expected subject
-        or message ID. One with such a subject escapes the purge, and stays until ``delete_predecessor_of``.
+        A server skips no sequence, so each is used up by an empty message, a filler. The fillers are purged in
+        batches.
+
+        If a ``Nats-Expected-`` header of a later message refers to the sequence, the filler gets the expected
+        subject or message ID. One with such a subject escapes the purge, and stays until ``delete_predecessor_of``.
         """
         subjects = self._predecessors.subjects
         id_headers = self._predecessors.id_headers
@@ -213,9 +216,10 @@ class _Fillers:
                 await self._client.change(f"$JS.API.STREAM.PURGE.{self._stream}", object, {"filter": _FILLER_SUBJECT})
 
     async def delete_predecessor_of(self, message: ArchiveEntry) -> None:
-        """Delete the filler that a published message expected before it on its subject, if the stream still has it.
+        """Delete the empty stand-in message that was published only so that the server accepts ``message``.
 
-        That filler is an empty stand-in for a deleted message, needed only to pass the server's check of the header.
+        Such a stand-in, a filler, is needed if the message has a header that expects an earlier, deleted message on
+        its subject. Nothing happens if there is none, or if the stream has removed it already.
         """
         expected = message.header(_EXPECTED_SEQUENCE_HEADER)
         if not expected.isdigit():

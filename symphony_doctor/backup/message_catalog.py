@@ -189,10 +189,13 @@ class MessageCatalog:
         return used_chunk_subjects
 
     def _drop_unused_chunks(self, selected: dict[bytes, Sequence[int]], used_chunk_subjects: set[bytes]) -> None:
-        """Remove from ``selected`` the chunks of object versions that are not saved, and of unfinished uploads.
+        """Leave those chunks out of an object store's backup that no saved object uses, so that they waste no storage.
 
-        ``selected`` has the rows of the messages to save, by subject. ``used_chunk_subjects`` belong to saved versions.
-        Chunks from before the backup that belong to no known version stay.
+        These are the chunks of object versions that are not saved, and of uploads that were unfinished during the
+        backup. Older chunks that belong to no known version stay.
+
+        ``selected`` has the table rows of the messages to save, by subject, and is changed in place.
+        ``used_chunk_subjects`` belong to the saved versions.
         """
         # a restored mirror still gets the rest of an upload from its origin
         if self._config.get("mirror") or self._config.get("sources"):

@@ -64,7 +64,11 @@ def _is_unchecked(saved: SavedStream) -> bool:
 
 
 def _gap_in_archive(backup: Backup, saved: SavedStream) -> str:
-    """Read an archive, and describe the keys or the blocks of messages that it lacks; empty if none."""
+    """Read a stream's archive, and describe the data that it lacks; empty if it lacks none, or cannot be read.
+
+    Clients that write during a snapshot can cause two kinds of gaps. A bucket can lack keys or chunks. A tar file,
+    as from a server before NATS 2.15, can lack whole blocks of messages.
+    """
     # the restore itself reports an archive that cannot be read
     with suppress(OSError, ValueError), backup.open(saved.files[-1]) as file:
         archive = Archive(file, saved.first_seq)

@@ -95,15 +95,17 @@ async def save_stream(
     before: LiveStream | None = None,
     advance: Advance = lambda _: None,
 ) -> SavedStream:
-    """Save a stream to the directory ``root / relative``, which is replaced. Its files are not synced.
+    """Save a stream with its consumers to the directory ``root / relative``, and return its entry for the manifest.
 
-    ``before`` is its state, if that was just read. ``advance`` gets the bytes as they are written. Raises
-    ``RequestFailed`` and ``OSError``, and then leaves no files.
+    The directory is replaced, and its files are not synced. ``before`` is the stream's state, if that was just read.
+    ``advance`` gets the number of bytes of each write. Raises ``RequestFailed`` and ``OSError``, and then leaves no
+    files.
     """
     before = before or await read_stream(client, name)
     shutil.rmtree(root / relative, ignore_errors=True)
     try:
         with failing_as(f"cannot back up stream {name}"):
+            # the fallback below applies only to the archive format of NATS 2.15
             if makes_tar(before.info):
                 return await _save_once(client, account, before, root, relative, advance)
             # one consumer that does not respond aborts the snapshot (stream_backup.go), so try again without consumers

@@ -37,7 +37,7 @@ def file_repair(cluster: Cluster, node: Node) -> Part:
     damage = damage_of(cluster, node)
     damaged_files = tuple(damaged.file for damaged in damage)
     derives_nats_config = NATS in damaged_files
-    # ``tls.sources`` has the TLS files that peers can supply, and ``tls.instruction`` a task that only a person can do
+    # ``tls.sources`` has the settings whose TLS files can be repaired, and ``tls.instruction`` any task for a person
     tls = tls_repair_of(cluster, node)
     # a derived nats.config may name other TLS files, which the plan then examines
     if tls.instruction and not derives_nats_config:

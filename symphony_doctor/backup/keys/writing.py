@@ -167,9 +167,11 @@ class Writer(LiveBucket, frozen=True):
     async def _restore_key(
         self, comparison: Comparison, archive: Archive, step_id: str, max_message_bytes: int, key: Key
     ) -> None:
-        """Write a saved key or object. A definite refusal becomes its ``error``; other failures are raised.
+        """Write one saved key or object to the live bucket, unless a client has changed it since the comparison.
 
-        ``step_id`` names the step in the journal. It marks the write and an object's new ID (``nuid``) for an undo.
+        A definite refusal becomes the key's ``error``; temporary and uncertain failures are raised. ``step_id`` is
+        the ID of this restore in the journal. It goes into a header of the write, and into an object's new ID
+        (``nuid``), so that an undo can recognise both.
         """
         try:
             saved = archive.message(key.sequence)

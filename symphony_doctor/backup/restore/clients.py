@@ -92,9 +92,10 @@ async def client_notes(system: JetStream, situation: Situation, plan: RestorePla
 
 
 def _deliver_subjects(streams: Iterable[Key], situation: Situation, plan: RestorePlan) -> dict[str, set[str | None]]:
-    """Return the deliver subjects of the consumers of some streams, by account.
+    """Return by account the deliver subjects of the consumers of some streams. Their subscribers read those streams.
 
-    ``None`` stands for a client that no subject identifies: it has a pull consumer, or has lost its consumer.
+    ``None`` in a set means that some reader cannot be identified by a subject: it has a pull consumer, or it has
+    lost its consumer together with the stream.
     """
     subjects = dict[str, set[str | None]]()
     for key in streams:

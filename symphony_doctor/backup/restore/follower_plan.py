@@ -167,10 +167,10 @@ class _MirrorPlanner:
         return {stream.key: self._plan.index.origins(stream)[0] for stream in streams if stream.config.get("mirror")}
 
     def _find_rebuild(self, key: Key, origin_key: Key) -> _Rebuild | None:
-        """Return the rebuild that a mirror needs because of this run or an unfinished one, if any.
+        """Decide whether a mirror must be deleted and created again. Return that rebuild, or ``None``.
 
-        A rebuild deletes the mirror and creates it again. One that is restored from its own archive needs none. An
-        existing mirror needs one if this run restores its origin. Otherwise, the journal of unfinished runs decides.
+        An existing mirror needs one if this run restores its origin, or if the journal shows that an unfinished run
+        has left its rebuild undone. A mirror that this run restores from its own archive needs none.
         """
         mirror_step = self._steps.get(key)
         is_restored_from_archive = mirror_step and mirror_step.action.changes and mirror_step.saved.archive

@@ -91,7 +91,11 @@ class Following:
                     self._result.failed[plan.label(origin_key)] = reason
 
     def _record_mirrors(self) -> None:
-        """Write the definitions of the mirrors to the journal for a later run, because the backup may lack them."""
+        """Write the definition of each mirror that the plan rebuilds to the journal, before any is deleted.
+
+        The backup may lack such a mirror, so after an interruption only the journal lets a later run create it
+        again.
+        """
         entries = []
         for step in self._plan.streams:
             mirror = step.saved

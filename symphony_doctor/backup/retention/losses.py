@@ -112,9 +112,10 @@ class _StreamAtRisk:
         return "message" if self._keys is None else "object"
 
     def _read_once(self) -> None:
-        """Count the stream's keys or messages on the first call. All count as lost until a copy is compared.
+        """Count the keys or messages of the saved stream, on the first call only. They all start out as lost.
 
-        If the keys were not read, a stream that empties itself through its retention or ``max_age`` counts as empty.
+        The comparisons with other backups then reduce that loss. If the keys cannot be read by name, a stream that
+        empties itself through its retention or ``max_age`` counts as empty.
         """
         if self._is_read:
             return

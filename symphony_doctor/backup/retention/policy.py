@@ -138,11 +138,11 @@ def remove_backups(directory: Path, folders: Sequence[Path]) -> None:
 
 
 def _folders_to_keep(backups: Sequence[_Summary], keep: Retention, *, is_new_whole: bool) -> set[Path]:
-    """Return the folders that stay, given the newest backup first.
+    """Return the folders of the backups that are not removed. ``backups`` has the newest first.
 
-    An incomplete backup stays if a complete one in its place would. It never counts against the complete ones, and all
-    of those stay if the new backup is incomplete. The newest backup with the identity stays, as does the newest
-    complete one with it. The identity is the nodes' encrypted configuration.
+    The ``keep`` rules are applied twice: to all backups, and to the complete ones alone. So an incomplete backup
+    never displaces a complete one. In both groups, the newest backup with the identity (the nodes' encrypted
+    configuration) stays too. If the new backup is incomplete, all complete ones stay.
     """
     complete_backups = [backup for backup in backups if backup.is_whole]
     staying = set() if is_new_whole else {backup.folder for backup in complete_backups}

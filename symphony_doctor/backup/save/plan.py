@@ -332,7 +332,11 @@ def sees_all_streams(cluster: Cluster) -> bool:
 
 
 def _estimate_space(stream: Stream, size: int, earlier: EarlierCopies) -> int:
-    """Estimate the disk space for the backup of a stream of ``size`` bytes; 0 if an earlier copy seems reusable."""
+    """Estimate the bytes on the disk that the backup of a stream needs. ``size`` is the stream's bytes on the server.
+
+    The result is 0 if an ``earlier`` backup seems to have the stream unchanged, because that copy is then
+    hard-linked.
+    """
     copies = [copy.stream for copy in earlier.get((stream.account, stream.name), ())]
     if state := stream.state:
         for saved in copies:

@@ -260,10 +260,11 @@ async def carry_out(
 
 
 async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSession) -> dict[Key, bool | None]:
-    """Return, by account and stream name, whether an existing bucket lacks keys that the backup has.
+    """Compare small buckets with the backup key by key, and return whether each lacks saved keys.
 
-    Only small buckets are compared that may have lost data, and that the plan leaves unchanged. Message counts cannot
-    show such a loss, because a deletion looks like a new value. A bucket that cannot be read gets no entry.
+    Message counts cannot show such a loss, because a deletion looks like a new value. Only the buckets are compared
+    that may have lost data, and that the plan leaves unchanged. The result is by account and stream name. A bucket
+    that cannot be read gets no entry.
     """
     doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
     buckets = [saved for saved in doubtful if _is_small_bucket(saved)]
