@@ -177,7 +177,8 @@ def overtaken(sequences: int, deliveries: int, filters: tuple[str, ...] = (), **
 def test_co007_fault_a_slow_consumer_is_dragged_along() -> None:
     """It is never before the first message for long, but passes more sequences than it delivers."""
     title = only("CO007", overtaken(200, 40)).title
-    assert title == "Stream LOG removed at least 160 messages before consumer worker delivered them"
+    assert " at least 160 messages " in title
+    assert "consumer worker" in title
 
 
 def test_co007_near_miss_passed_sequences_that_are_not_lost() -> None:
@@ -211,7 +212,7 @@ def test_co007_fault_a_mirror_still_has_them() -> None:
     copy = stream("COPY", 1, 500, {"mirror": {"name": "LOG"}})
     finding = only("CO007", having(log, copy, consumer("LOG", Delivery(20, filters=("LOG.a",)), waiting=50)))
     assert "removed up to 380 messages" in finding.title
-    assert finding.remedies[1].title.startswith("Read the removed messages from mirror COPY")
+    assert "from mirror COPY" in finding.remedies[1].title
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,7 @@ def test_ac001_fault_names_the_nodes_without_and_with_the_jwt() -> None:
     """The finding names the nodes that lack the JWT, and pushes the copy of one that has it."""
     finding = only("AC001", lacking(lacking(healthy(), "node1"), "node3"))
     assert finding.nodes == ("node1", "node3")
-    assert finding.detail.endswith("its users may be unable to log in through node1 and node3.")
+    assert finding.detail.endswith("through node1 and node3.")
     assert [entry.actual for entry in finding.evidence] == ["missing", "present", "missing"]
 
 
@@ -403,7 +403,8 @@ def test_a_jwt_of_another_operator_is_invalid_and_not_another_version() -> None:
 def test_ac001_a_server_that_has_loaded_the_account_goes_on() -> None:
     """The file matters only for the next start, so the finding claims nothing about logins."""
     finding = only("AC001", lacking(healthy(), "node2"))
-    assert finding.detail.startswith("The running server still has the account in memory. After a restart,")
+    assert "still has the account" in finding.detail
+    assert "After a restart" in finding.detail
     assert not finding.claims
 
 

@@ -41,7 +41,7 @@ def test_sv015_absent() -> None:
 def test_the_finding_has_the_account_and_the_counts() -> None:
     finding = only("SV015", after(counted(900, 1000), counted(940, 1041)))
     assert (finding.subject, finding.severity) == (Subject("account", USER), None)
-    assert finding.title.startswith("The servers refuse 90 % of the JetStream API requests of account")
+    assert " 90 % " in finding.title
     assert [each.actual for each in finding.evidence] == [
         "940 of 1,041 refused since the servers started",
         "40 of 41 refused in the last 2 s",

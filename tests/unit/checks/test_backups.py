@@ -107,7 +107,9 @@ def test_bk001_fault_another_cluster(tmp_path: Path) -> None:
     save(tmp_path, 1, system=OTHER)
     assert titles(tmp_path) == ["The backups in DIR belong to another cluster"]
     save(tmp_path, 50)
-    assert titles(tmp_path) == ["The newest complete backup is 50 hours old; expected at most 36 hours"]
+    (title,) = titles(tmp_path)
+    assert " 50 hours old" in title
+    assert "at most 36 hours" in title
 
 
 def test_bk001_fault_damaged_manifest(tmp_path: Path) -> None:

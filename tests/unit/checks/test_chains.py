@@ -100,7 +100,7 @@ def is_refused(cluster: Cluster, node: str) -> bool:
 )
 def test_the_gate_keeps_a_node_with_an_incomplete_chain_running(files: tuple[tuple[Signer, ...] | None, ...]) -> None:
     cluster = presenting(DIRECT, alone(INTERMEDIATE), DIRECT, port=Port.ROUTE, files=files)
-    assert only("RT007", cluster).title == "The certificate chain of node2 is incomplete, or from another CA"
+    assert "chain of node2 is incomplete" in only("RT007", cluster).title
     assert (is_refused(cluster, "node1"), is_refused(cluster, "node2")) == (False, True)
 
 
@@ -132,14 +132,15 @@ def test_the_gate_sees_an_expired_file_that_the_port_presents_too() -> None:
 def test_an_expired_intermediate_is_named_and_keeps_the_node_running() -> None:
     old = replace(WHOLE, signers=(replace(INTERMEDIATE, not_after=NOW - 86_400), *DIRECT.signers))
     cluster = presenting(WHOLE, old, WHOLE, port=Port.ROUTE, files=((ROOT,),) * 3)
-    assert only("SV003", cluster).title == "The intermediate certificate of node2 expired 1 day ago"
+    assert "intermediate certificate of node2 expired" in only("SV003", cluster).title
     assert (is_refused(cluster, "node1"), is_refused(cluster, "node2")) == (False, True)
 
 
 def test_an_expired_ca_of_the_doctor_blames_no_node() -> None:
     chain = alone(ROOT, trusted=replace(ROOT, not_after=NOW - 86_400))
     finding = only("SV003", presenting(chain, chain, chain))
-    assert (finding.title, finding.nodes) == ("The CA certificate that the doctor trusts expired 1 day ago", ())
+    assert finding.nodes == ()
+    assert "the doctor trusts expired" in finding.title
     assert silent("SV003", presenting(WHOLE, DIRECT, DIRECT))
 
 

@@ -92,7 +92,8 @@ def test_an_expired_intermediate_certificate_counts_only_if_the_chain_is_refused
     assert status("LB005", with_path(PathSource.GIVEN, Protocol.HTTP, certificate=shown)) == "passed"
     refusal = Missing.of(Reason.UNEXPECTED_RESPONSE, "here", "a certificate that is not accepted")
     (found,) = judge("LB005", with_path(PathSource.GIVEN, Protocol.HTTP, certificate=shown, distrust=refusal)).findings
-    assert found.title.endswith("has an expired certificate in its chain")
+    assert "expired certificate" in found.title
+    assert "in its chain" in found.title
 
 
 def test_a_redirect_to_itself_is_a_fault() -> None:

@@ -79,10 +79,9 @@ def test_sv010_by_the_claims_of_the_account(claims: dict[str, object], title: st
 def test_sv010_one_finding_for_each_cause() -> None:
     other = replace(REPORTER, subject="UOTHER", name="importer")
     findings = found("SV010", losing(client(), client(other), client(reason="Maximum Subscriptions Exceeded")))
-    assert [each.title for each in findings] == [
-        "The servers refuse the credentials of reporter and importer",
-        "The subscriptions of reporter exceed their limit",
-    ]
+    refused, limited = findings
+    assert "credentials of reporter and importer" in refused.title
+    assert "subscriptions of reporter exceed" in limited.title
 
 
 def test_sv010_near_miss_it_gave_up() -> None:

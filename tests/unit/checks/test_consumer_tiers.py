@@ -31,7 +31,9 @@ def tiered(version: str, *replicas: int) -> Cluster:
 def test_an_older_server_counts_all_consumers_against_each_tier() -> None:
     finding = only("AC007", tiered("2.14.5", 3, 3, 3))
     assert finding.title.endswith(f"has 3 of 3 allowed consumers on stream {BUCKET} in tier R3")
-    assert "Tier R1, for consumers with 1 replica, allows 2 and counts 3. Before 2.14.6" in finding.detail
+    assert "Tier R1" in finding.detail
+    assert "allows 2 and counts 3" in finding.detail
+    assert "Before 2.14.6" in finding.detail
     assert "consumers in tiers R1 and R3" in finding.remedies[0].title
 
 

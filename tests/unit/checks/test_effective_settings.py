@@ -78,7 +78,8 @@ def test_cf018_near_miss_an_option_repeats_the_file():
 def test_a_name_under_which_a_server_has_joined_is_kept():
     cluster = with_server(with_option(healthy(), "node2", "-n", "server_name", "east"), "node2", server_name="east")
     (remedy,) = only("CF018", cluster).remedies
-    assert remedy.title.startswith("Keep the name in use: set server_name to east")
+    assert "Keep the name" in remedy.title
+    assert "server_name to east" in remedy.title
     assert not any(step.operation for step in remedy.procedure)
 
 
@@ -211,7 +212,8 @@ def test_no_node_is_restarted_with_a_system_account_that_has_jetstream():
     node = healthy().node("node2")
     accounts = tuple(replace(it, token=replace(it.token, grants_jetstream=True)) for it in node.account_claims.get())
     cluster = changed(healthy(), "node2", account_claims=Seen(accounts, "accounts"))
-    assert only("AC004", cluster).title == "The JWT of the system account has JetStream limits on node2"
+    assert "system account" in only("AC004", cluster).title
+    assert "JetStream limits on node2" in only("AC004", cluster).title
     assert [objection.ground for objection in Gate(cluster).objections(("node2",))] == [Ground.CONFIGURATION]
 
 

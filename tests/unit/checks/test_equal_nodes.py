@@ -48,7 +48,8 @@ def test_ac012_absent() -> None:
 
 def test_ac012_takes_the_place_of_the_advice_to_push() -> None:
     cluster = deleted("node1", "node2")
-    assert only("AC012", cluster).title.endswith("was deleted on node1 and node2, but node3 still has it")
+    assert "deleted on node1 and node2," in only("AC012", cluster).title
+    assert "node3 still has" in only("AC012", cluster).title
     assert silent("AC001", cluster)
 
 

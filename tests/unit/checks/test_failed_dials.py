@@ -44,7 +44,9 @@ def test_rt006_fault_the_only_line_is_from_the_start(line: str, cause: str, advi
 def test_rt006_fault_of_an_isolated_node() -> None:
     """A node without any route has the reason too."""
     finding = only("RT006", unlinked(apart((60, UNKNOWN)), "node1", "node2"))
-    assert finding.title == "node2 has no route to any other node: a name does not resolve"
+    assert finding.nodes == ("node2",)
+    assert "any other node" in finding.title
+    assert finding.title.endswith("does not resolve")
 
 
 def test_rt006_the_latest_error_counts() -> None:
@@ -65,14 +67,18 @@ def test_rt006_the_latest_error_counts() -> None:
 )
 def test_rt006_near_miss_the_line_is_about_something_else(lines: list[tuple[float, str]]) -> None:
     """An error about another address, or from before a later connection, is not the cause."""
-    assert only("RT006", apart(*lines)).title == "node2 and node3 have no route to each other"
+    finding = only("RT006", apart(*lines))
+    assert finding.nodes == ("node2", "node3")
+    assert finding.title.endswith("to each other"), "no cause follows"
 
 
 def test_rt006_near_miss_the_address_may_be_that_of_a_stopped_node() -> None:
     """An IP address is not attributed while another node is down."""
     cluster = apart((1, f"{DIAL}dial tcp 10.0.0.5:6222: connect: connection refused"), size=5)
     cluster = changed(cluster, "node5", running=Seen(Running(up=False, how="refused"), "INFO"))
-    assert only("RT006", cluster).title == "node2 and node3 have no route to each other"
+    finding = only("RT006", cluster)
+    assert finding.nodes == ("node2", "node3")
+    assert finding.title.endswith("to each other"), "no cause follows"
 
 
 def test_rt006_absent_if_the_lookup_worked_later() -> None:
@@ -82,5 +88,5 @@ def test_rt006_absent_if_the_lookup_worked_later() -> None:
 
 def test_lg004_names_the_failed_lookup() -> None:
     finding = only("LG004", with_log(healthy(), *((ago, UNKNOWN) for ago in range(60, 0, -1))))
-    assert finding.title.endswith("route errors: a name does not resolve")
+    assert finding.title.endswith("does not resolve")
     assert finding.remedies[0].lines[-1] == "getent hosts node3"

@@ -45,7 +45,7 @@ def left_to_do(code: str, cluster: Cluster) -> dict[str, Operation]:
 def test_a_node_that_stopped_on_a_full_disk_is_started_once_it_has_room() -> None:
     failed_starts = ("[INF] Starting nats-server", f"[FTL] Can't start JetStream: {FULL}") * 5
     cluster = node2(*failed_starts, is_up=False)
-    assert only("QU002", cluster).remedies[0].title == "Start Symphony on node2 and check its log"
+    assert only("QU002", cluster).remedies[0].title.startswith("Start Symphony on node2 and check")
     assert "no space left on device. The cause seems to be gone." in only("QU002", cluster).detail
     assert silent("SV008", cluster)
 

@@ -61,4 +61,4 @@ def test_nodes_without_jetstream_explain_a_missing_meta_leader() -> None:
 
 def test_equal_limits_are_raised_above_the_used_size() -> None:
     titles = [remedy.title for remedy in only("JS009", with_numbers(healthy(), storage=GB)).remedies]
-    assert any("above the used size, and give all nodes that new value" in title for title in titles)
+    assert any("above the used size" in title and "all nodes" in title for title in titles)

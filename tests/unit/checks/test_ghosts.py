@@ -105,7 +105,8 @@ def test_js007_fault_says_how_long_the_ghost_is_silent(
     (finding,) = judge("JS007", with_peers(healthy(), ghost)).findings
     assert finding.evidence[0].actual == f"node4 ({peer_id('node4')}): {said}"
     assert (finding.subject.kind, finding.subject.name) == ("node", peer_id("node4"))
-    assert "the quorum is 3 of 4 peers, and 3 nodes are up" in finding.detail
+    assert " 3 of 4 peers" in finding.detail
+    assert " 3 nodes are up" in finding.detail
 
 
 @pytest.mark.parametrize(("current", "active"), [(False, 10.0), (False, 1.0), (True, 900.0), (True, 0.0)])

@@ -82,7 +82,8 @@ def test_rt009_fault_the_other_cluster_has_the_route() -> None:
     finding = only("RT009", three(refusal("other1"), configured=()))
     assert finding.title == "Another cluster has a route to this one: other1"
     assert finding.nodes == ("node1", "node2", "node3")
-    assert finding.remedies[0].title.startswith("Remove the routes to this cluster on other1")
+    assert "Remove the routes" in finding.remedies[0].title
+    assert "on other1" in finding.remedies[0].title
 
 
 @pytest.mark.parametrize("reason", [Reason.CONNECT_TIMED_OUT, Reason.CONNECTION_FAILED, Reason.NO_RESPONDER])

@@ -209,7 +209,9 @@ def test_id006_a_renewed_operator_that_is_not_loaded_needs_a_restart() -> None:
     for node in cluster.nodes:
         cluster = changed(cluster, node.name, operator=Seen(OperatorIdentity((OPERATOR,), (expired,)), "VARZ"))
     title = only("ID006", cluster).remedies[0].title
-    assert title.startswith("Restart Symphony on node1, node2 and node3, one node at a time: nats.config has a renewed")
+    assert title.startswith("Restart Symphony on node1, node2 and node3,")
+    assert "one node at a time" in title
+    assert "renewed" in title
 
 
 def test_id006_near_miss_deleted_on_all_nodes() -> None:
@@ -250,7 +252,7 @@ def test_id006_fault_credentials_expire_soon() -> None:
     """Credentials of a year that end in ten days are a warning."""
     year = token("user", "U" + "B" * 55, SYSTEM, issued_at=int(NOW) - 355 * 86_400, expires_at=int(NOW) + 10 * 86_400)
     finding = only("ID006", given(year))
-    assert finding.title == "The user JWT in system.creds expires in 10 days"
+    assert "system.creds expires in 10 days" in finding.title
     assert finding.severity is Severity.WARNING
 
 

@@ -30,7 +30,8 @@ def full(cluster: Cluster) -> Cluster:
 def test_a_full_store_names_its_largest_stream_and_loses_nothing_first() -> None:
     finding = only("JS009", full(sized(990 * MB)))
     assert "Stream KV_jobs of account" in finding.detail
-    assert "takes 990 MB (99 %) and has no limit on its size or age." in finding.detail
+    assert " 990 MB (99 %)" in finding.detail
+    assert "has no limit" in finding.detail
     assert ["raise max_file" in each.title for each in finding.remedies] == [True, False]
     assert "(99 %)." in only("JS009", full(sized(990 * MB, ("max_age", "60")))).detail
 

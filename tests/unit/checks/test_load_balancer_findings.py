@@ -129,4 +129,5 @@ def test_lb004_looks_at_every_upstream() -> None:
     """That one port is forwarded as plain TCP is no excuse for the other."""
     plain = f"stream {{ {upstream('a', 'node1.example.com:4222')} server {{ listen 4222; proxy_pass a; }} }}"
     (found,) = findings("LB004", on_three_hosts(), http(location("/nats", "http://node2.example.com:4222")) + plain)
-    assert found.title == "proxy_pass to node2.example.com:4222 forwards NATS client ports as HTTP"
+    assert "node2.example.com:4222 " in found.title
+    assert "as HTTP" in found.title

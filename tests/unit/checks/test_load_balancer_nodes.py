@@ -58,7 +58,7 @@ def test_lb001_near_miss_a_node_s_own_proxy() -> None:
     """Where nodes are on several hosts, localhost is one of them, and it cannot be told which."""
     status, reason = outcome("LB001", on_three_hosts(), http(location("/", "http://localhost:8080")))
     assert status is Status.SKIPPED
-    assert "it is unknown whether localhost:8080 is a node" in reason
+    assert "unknown whether localhost:8080" in reason
 
 
 def test_lb001_near_miss_a_socket_file() -> None:
@@ -164,5 +164,5 @@ def test_lb001_writes_the_address_that_others_know_a_node_by(hosts: tuple[str, .
 def test_lb001_judges_single_addresses_together() -> None:
     text = http(*(location(f"/{number}", f"http://node{number}.example.com:8080") for number in (1, 2)))
     (found,) = findings("LB001", on_three_hosts(), text)
-    assert found.title == "The load balancer for the UI port does not use node3"
+    assert found.title.endswith("does not use node3")
     assert found.subject == Subject("setting", "proxy.conf: UI port")

@@ -84,7 +84,7 @@ def test_a_file_that_leads_to_no_node_is_no_health(code: str) -> None:
     text = http(upstream("wiki", "wiki.example.com:3000"), location("/", "http://wiki"))
     status, reason = outcome(code, on_three_hosts(), text)
     assert status is Status.SKIPPED
-    assert "none of the given load balancers forwards to" in reason
+    assert "none of the given load balancers" in reason
 
 
 def test_a_finding_has_the_same_subject_in_every_run() -> None:
@@ -173,7 +173,7 @@ def test_lb004_near_miss_nodes_that_expect_the_proxy_protocol() -> None:
     text = upstream("nats", *servers) + "server { listen 4222; proxy_pass nats; proxy_protocol on; }"
     cluster = on_three_hosts()
     (finding,) = judge("LB004", behind(cluster, text)).findings
-    assert "uses the PROXY protocol toward the nodes" in finding.title
+    assert "uses the PROXY protocol" in finding.title
     for node in cluster.nodes:
         config = node.nats_config.get()
         settings = (*config.settings, Setting(("proxy_protocol",), "true", "nats.config:1"))

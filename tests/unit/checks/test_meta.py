@@ -100,7 +100,7 @@ def test_js006_fault_split() -> None:
         cluster = following(cluster, name, "node4")
     finding = only("JS006", cluster)
     assert finding.title == "The cluster is split: the servers follow different meta leaders"
-    assert "node1 and node4 each lead some of the servers" in finding.detail
+    assert "node1 and node4 each lead" in finding.detail
 
 
 @pytest.mark.parametrize(

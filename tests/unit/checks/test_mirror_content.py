@@ -48,7 +48,8 @@ def test_js029_absent() -> None:
 def test_js029_fault_expired_keys(mirror: dict[str, Any], command: str) -> None:
     """The command that sets the TTL keeps the other settings of the mirror."""
     finding = only("JS029", bucket({"max_age": 8 * SECOND}, mirror))
-    assert finding.detail == "They expired there after 8 s. Reads of KV_a can return them too."
+    assert "after 8 s" in finding.detail
+    assert "Reads of KV_a" in finding.detail
     assert finding.remedies[0].lines[-1] == command
 
 

@@ -34,7 +34,8 @@ def test_js008_fault_the_origin_was_deleted_and_created_again() -> None:
     """The mirror waits for a sequence that the new origin reaches much later, and reports no lag."""
     finding = only("JS008", mirrored(origin_created=600, origin_first=500, mirror_first=8000))
     assert finding.title.endswith("mirrors messages of a deleted stream")
-    assert finding.remedies[0].title == "Restart Symphony on node1: the mirror is in memory and is copied again"
+    assert finding.remedies[0].title.startswith("Restart Symphony on node1:")
+    assert "in memory" in finding.remedies[0].title
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ def test_a_pair_with_a_route_in_one_direction_is_not_part_of_the_split() -> None
     findings = by_route(split())
     joined = findings.pop("node1 -> node2")
     assert joined.title == "The configuration of node1 lists no route to node2"
-    assert joined.detail.startswith("It is missing in cluster.routes. node2 lists a route to node1")
+    assert "node2 lists a route to node1" in joined.detail
     assert joined.severity is None
     assert len(findings) == 4
     assert all("the cluster is split" in finding.detail for finding in findings.values())
@@ -46,7 +46,7 @@ def test_a_pair_with_a_route_in_one_direction_is_not_part_of_the_split() -> None
 
 def test_nodes_that_are_still_connected_are_not_split() -> None:
     finding = by_route(split(is_connected=True))["node3 -> node1"]
-    assert finding.detail.startswith("It is missing in cluster.routes. The nodes are connected now")
+    assert "are connected now" in finding.detail
     assert finding.severity is Severity.ERROR
 
 

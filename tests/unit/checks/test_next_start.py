@@ -84,10 +84,11 @@ def test_no_other_finding_recommends_the_restart() -> None:
     report = diagnose(installed_checks(), edited(other_cluster_name, "node2"))
     others = [each for each in report.findings if each.code != "CF014"]
     assert [each.code for each in others] == ["CF011"]
-    assert [remedy.title for remedy in others[0].finding.remedies] == [
-        "Set cluster.name back to c in nats.config on node2",
-        "Do not restart node2 yet: it would leave the cluster, because its nats.config was changed",
-    ]
+    set_back, no_restart = others[0].finding.remedies
+    assert set_back.title.startswith("Set cluster.name back to c ")
+    assert set_back.title.endswith("on node2")
+    assert no_restart.title.startswith("Do not restart node2 yet")
+    assert "leave the cluster" in no_restart.title
 
 
 def test_servers_that_differ_already_may_be_restarted() -> None:

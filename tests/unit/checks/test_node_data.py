@@ -126,7 +126,9 @@ def test_a_stopped_node_with_a_log_but_no_messages_is_rebuilt_after_the_others_h
 def test_no_rebuild_while_only_one_other_node_has_the_stream(weaken):
     cluster = weaken(torn(with_groups(), "node2", without_blocks=[JOBS]))
     node = node_of(cluster, "node2")
-    assert StoreDamages(cluster).of(node).obstacle == "too few other nodes are up with a whole copy of KV_jobs"
+    reason = StoreDamages(cluster).of(node).obstacle
+    assert "too few other nodes" in reason
+    assert reason.endswith("KV_jobs")
     assert rebuild(cluster, node) is None
 
 

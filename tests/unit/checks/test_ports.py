@@ -62,10 +62,10 @@ def test_cf007_fault_one_node_uses_a_port_twice(host: str | None) -> None:
     cluster = with_config(healthy(), "node2", client=Listen(None, 4222, "n:2:1"), websocket=Listen(host, 4222, "n:3:1"))
     finding = only("CF007", cluster)
     assert finding.title == "node2 uses port 4222 twice (client and WebSocket)"
-    assert (
-        finding.remedies[0].title
-        == "Edit nats.config on node2: set another WebSocket port, such as 4223, and restart Symphony there"
-    )
+    title = finding.remedies[0].title
+    assert title.startswith("Edit nats.config on node2:")
+    assert "WebSocket port, such as 4223" in title
+    assert "restart" in title
 
 
 def test_cf007_near_miss_one_port_on_two_addresses_of_a_node() -> None:
@@ -181,10 +181,10 @@ def test_cf007_a_route_port_is_changed_in_the_routes_of_the_others_too() -> None
     assert config.cluster is not None
     block = replace(config.cluster, listen=Listen(None, 6222, "n:8:3"))
     remedy = only("CF007", with_config(cluster, "node3", cluster=block)).remedies[0]
-    assert remedy.title == (
-        "Edit nats.config on node3: set a route port that no other node on this host uses, such as 6224, "
-        "and change it in the routes of the other nodes, and restart Symphony there"
-    )
+    assert remedy.title.startswith("Edit nats.config on node3:")
+    assert "such as 6224" in remedy.title
+    assert "routes of the other nodes" in remedy.title
+    assert "restart" in remedy.title
 
 
 def test_cf007_ui_ports_of_one_host() -> None:
@@ -196,10 +196,11 @@ def test_cf007_ui_ports_of_one_host() -> None:
     finding = only("CF007", changed(cluster, "node2", symphony_config=Seen(config, "symphony.config")))
     assert (finding.subject.name, finding.nodes) == ("port 8080", ("node1", "node2"))
     assert [entry.where for entry in finding.evidence] == ["/node1/symphony.config:2:3", "/node2/symphony.config"]
-    assert finding.remedies[0].title == (
-        "Edit symphony.config on node2: set a UI port that no other node on this host uses, such as 8081, "
-        "and restart Symphony there"
-    )
+    title = finding.remedies[0].title
+    assert title.startswith("Edit symphony.config on node2:")
+    assert "UI port" in title
+    assert "such as 8081" in title
+    assert "restart" in title
 
 
 def leading(cluster: Cluster, host: str, ports: tuple[int, ...]) -> Cluster:

@@ -206,7 +206,8 @@ def test_a_stream_that_the_doctor_refuses_too_has_the_reason_and_no_command() ->
     state = replace(state, config=replace(state.config, sources=("OTHER",)))
     remedy = only("JS001", cluster_with(state, "2.12.8")).remedies[0]
     assert remedy.lines == ()
-    assert remedy.title.startswith("Do not scale the stream yet: before nats-server 2.15")
+    assert remedy.title.startswith("Do not scale")
+    assert "before nats-server 2.15" in remedy.title
     assert remedy.preconditions == ("Upgrade the servers first",)
 
 

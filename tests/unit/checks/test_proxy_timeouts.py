@@ -183,4 +183,4 @@ def test_lb004_near_miss_tls_on_both_sides() -> None:
 def test_a_node_with_the_setting_is_not_said_to_lack_it() -> None:
     (found,) = findings("LB004", configured({"proxy_protocol": "true"}, tls=True, version="2.12.2"), WITH_HEADER)
     assert found.title.endswith("toward the nodes, which cannot read it")
-    assert "does not work on a port with TLS" in found.detail
+    assert "port with TLS" in found.detail

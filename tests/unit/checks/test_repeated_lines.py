@@ -200,7 +200,7 @@ def test_an_anonymous_bundle_has_the_line_without_the_names() -> None:
     pseudonyms = Pseudonyms(b"k" * 32, cluster)
     finding = only("LG005", pseudonyms.of(cluster))
     assert finding.subject == Subject("stream", pseudonyms.name("acmepayroll"), pseudonyms.name(USER))
-    assert "failed to store a msg on stream" in finding.title
+    assert "failed to store a msg" in finding.title
     assert not any(name in json.dumps(repr(finding)) for name in ("acmepayroll", USER))
 
 

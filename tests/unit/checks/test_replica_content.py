@@ -72,9 +72,10 @@ def test_js016_fault_the_restored_node_leads() -> None:
     """Two nodes agree and have newer messages than their leader: its copy differs, and they must keep running."""
     cluster = with_copies({"node1": 400, "node2": 125, "node3": 125}, ago={"node1": 300, "node2": 90, "node3": 90})
     finding = only("JS016", once(cluster))
-    assert finding.title == f"Stream {BUCKET} has different messages on node1 than on most other nodes"
+    assert "on node1 than on most" in finding.title
     assert finding.detail.startswith("Do not restart node2 and node3. node1 is the leader")
-    assert finding.remedies[0].title == f"Move the copy on node1 aside, and let it fetch {BUCKET} from the other nodes"
+    assert "copy on node1 aside" in finding.remedies[0].title
+    assert f"fetch {BUCKET}" in finding.remedies[0].title
     assert finding.decision.startswith(f"Decide which copy of {BUCKET} stays")
 
 

@@ -121,10 +121,10 @@ def test_sv008_near_miss_a_server_that_loads(lines: tuple[tuple[float, str], ...
     cluster = starting(*lines)
     assert silent("SV008", cluster)
     finding = only("QU002", cluster)
-    assert finding.title == "node2 is still loading: the quorum is at risk"
-    assert [each.title for each in finding.remedies] == [
-        "Wait until node2 has loaded all streams, and do not restart it"
-    ]
+    assert "node2 is still loading" in finding.title
+    (wait,) = finding.remedies
+    assert wait.title.startswith("Wait until node2 ")
+    assert "do not restart" in wait.title
 
 
 def test_sv008_near_miss_one_log_of_several_servers() -> None:

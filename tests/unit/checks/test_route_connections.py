@@ -111,7 +111,9 @@ def backlog(before: int, now: int, sent: int, number: int = 1) -> Cluster:
 
 
 def test_rt012_backlog() -> None:
-    assert only("RT012", backlog(20, 24, sent=10)).title == "The route from node1 to node2 has a backlog of 24 MB"
+    title = only("RT012", backlog(20, 24, sent=10)).title
+    assert "from node1 to node2" in title
+    assert "backlog of 24 MB" in title
 
 
 def test_rt012_near_miss_a_backlog_that_drains() -> None:

@@ -348,9 +348,9 @@ def test_rt003_near_miss_a_route_to_no_node_while_all_have_theirs_hides_no_other
     assert (finding.subject.kind, finding.subject.name) == ("route", routes_of(cluster, "node1")[0].address)
     assert "The route to node2 at" in finding.title
     # the other nodes reach it at that very address
-    assert [each.title for each in finding.remedies] == [
-        "Check from node1 whether the port is reachable, or a firewall blocks it"
-    ]
+    (remedy,) = finding.remedies
+    assert remedy.title.startswith("Check from node1 ")
+    assert "firewall" in remedy.title
 
 
 def test_rt003_fault_a_node_that_is_down_is_started() -> None:

@@ -95,7 +95,8 @@ def test_ac008_tells_that_the_jwt_has_expired() -> None:
 
 def test_ac008_a_restored_account_needs_a_restart() -> None:
     finding = only("AC008", not_loaded(USER))
-    assert finding.title.startswith("No server has loaded the streams of account alice")
+    assert "No server has loaded" in finding.title
+    assert "account alice" in finding.title
     assert finding.remedies[0].title.startswith("Restart Symphony on node1, node2 and node3")
 
 

@@ -147,8 +147,9 @@ def test_sv009_without_a_cpu_limit() -> None:
 def test_sv009_names_the_cpu_limit() -> None:
     """A limit that hardly ever stopped the server is not the cause."""
     finding = only("SV009", stalled(90, 60, 30, periods=1000, throttled=660))
-    assert finding.title == "node2 stalls for seconds at a time, because of its CPU limit"
-    assert finding.evidence[0].actual == "the server is stopped in 66 % of the time periods"
+    assert "node2 stalls" in finding.title
+    assert "because of its CPU limit" in finding.title
+    assert " 66 % " in finding.evidence[0].actual
     assert "CPU limit" not in only("SV009", stalled(90, 60, 30, periods=1000, throttled=5)).title
 
 

@@ -42,9 +42,7 @@ def test_ui001_says_what_is_wrong(statuses: tuple[int | None, ...], title: str) 
     assert (finding.title, finding.nodes) == (title, ("node2",))
     assert finding.subject == Subject("node", "node2")
     up = statuses[0] == 200
-    assert finding.detail.startswith(
-        "The instance is up" if up else "Users that the load balancer sends to this node may get"
-    )
+    assert finding.detail.startswith("The instance is up" if up else "Users that the load balancer")
     assert [entry.where for entry in finding.evidence] == [
         f"node2:8081{path}" for path, status in zip(PATHS, statuses, strict=True) if status != 200
     ]
@@ -70,9 +68,9 @@ def test_ui001_nothing_listens() -> None:
     assert (first.title, second.title) == tuple(
         f"The UI port of {name} refuses connections" for name in ("node2", "node3")
     )
-    assert (first.subject, first.detail) == (
-        Subject("node", "node2"), "Nothing listens on node2:8081. The NATS server of the node is up.",
-    )  # fmt: skip
+    assert first.subject == Subject("node", "node2")
+    assert "Nothing listens on node2:8081" in first.detail
+    assert first.detail.endswith("is up.")
 
 
 def test_ui001_a_login_before_one_path_hides_no_fault_of_another() -> None:

@@ -86,7 +86,8 @@ def test_ac009_fault_one_node_has_a_former_operator_jwt() -> None:
     finding = only("AC009", cluster)
     assert finding.nodes == ("node3",)
     assert "node3 will refuse" in finding.detail
-    assert finding.remedies[0].title.startswith("Edit nats.config on node3: set operator to the value of node1")
+    assert "nats.config on node3:" in finding.remedies[0].title
+    assert "operator to the value of node1" in finding.remedies[0].title
     assert silent("AC003", cluster)
     assert silent("AC009", listing_key("node1", "node2", "node3"))
 

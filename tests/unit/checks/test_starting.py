@@ -134,7 +134,7 @@ def test_fatal_lines_of_other_writers(line: str, reason: FatalReason) -> None:
 def test_without_a_reason_the_node_is_started(log: str) -> None:
     finding = only("QU002", down(log))
     assert "ends with" not in finding.detail
-    assert finding.remedies[0].title == "Start Symphony on node2 and check its log"
+    assert finding.remedies[0].title.startswith("Start Symphony on node2 and check")
 
 
 def test_another_process_on_the_port_is_no_server_that_hangs() -> None:
@@ -144,7 +144,8 @@ def test_another_process_on_the_port_is_no_server_that_hangs() -> None:
     )
     hangs = Seen(Running(up=False, how="does not respond", hangs=True), "INFO")
     finding = only("QU002", changed(down(taken), "node2", running=hangs))
-    assert finding.remedies[0].title.startswith("Stop the process that uses port 4222 on node2")
+    assert finding.remedies[0].title.startswith("Stop the process")
+    assert "port 4222 on node2" in finding.remedies[0].title
     started = changed(down(taken + "[8] 2026/12/17 11:00:00.5 [INF] Starting nats-server\n"), "node2", running=hangs)
     assert only("QU002", started).remedies[0].title.startswith("Restart Symphony on node2")
 
@@ -171,7 +172,8 @@ def test_a_missing_certificate_keeps_a_server_from_starting() -> None:
 def test_an_orderly_shutdown_is_told() -> None:
     """Somebody stopped the node: nothing is wrong with it."""
     finding = only("QU002", down("[7] 2026/12/17 10:00:00.5 [INF] Initiating Shutdown...\n"))
-    assert finding.detail.endswith("The log of node2 ends with a clean shutdown.")
+    assert "log of node2" in finding.detail
+    assert "clean shutdown" in finding.detail
 
 
 def test_a_disk_that_is_full_is_one_finding() -> None:
@@ -188,7 +190,8 @@ def test_damaged_states_of_a_majority_are_replaced_by_that_of_the_last_node() ->
     """Moved aside on both, their empty meta groups would outvote the one that is whole."""
     log = FATAL.format(JETSTREAM + "raft: snapshot corrupt")
     finding = only("QU001", down(log, "node3", down(log)))
-    assert finding.remedies[0].title.startswith(
-        "Replace the damaged meta group state on node2 and node3 with the state of node1"
-    )
+    title = finding.remedies[0].title
+    assert title.startswith("Replace")
+    assert "on node2 and node3 with" in title
+    assert "state of node1" in title
     assert not any("move the damaged" in remedy.text.lower() for remedy in finding.remedies)

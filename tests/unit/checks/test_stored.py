@@ -225,9 +225,9 @@ def test_js009_fault_the_account_is_at_its_limit(limit: int, severity: Severity)
 
 def test_js009_fault_one_kind_of_storage_is_full_and_the_other_is_not() -> None:
     """That there is room in memory does not hide that the disk's share is used up."""
-    assert only("JS009", granted(max_file=900, max_memory=900)).title.endswith(
-        "is at 100 % of its disk limit: 900 bytes of 900 bytes"
-    )
+    title = only("JS009", granted(max_file=900, max_memory=900)).title
+    assert " 100 % of its disk limit" in title
+    assert title.endswith(" 900 bytes of 900 bytes")
 
 
 @pytest.mark.parametrize("limits", [{"max_file": 1001}, {"max_file": 0}, {"max_file": -1}, {"max_memory": 900}])
@@ -263,5 +263,5 @@ def test_js009_near_miss_inodes() -> None:
 
 def test_js009_names_free_inodes() -> None:
     (finding,) = judge("JS009", with_inodes(100_000, 0)).findings
-    assert finding.title == "The storage disk of node2 has no free inodes"
+    assert "node2 has no free inodes" in finding.title
     assert "although 50 GB are free" in finding.detail

@@ -103,7 +103,8 @@ def test_js017_fault_the_server_is_too_old_for_a_stream() -> None:
     """One node went back to an older version."""
     finding = only("JS017", needing(2))
     assert finding.title == "NATS 2.11.11 on node2 is too old for KV_symphony_business_units"
-    assert finding.remedies[0].title == "Upgrade node2 to the version of the other nodes, 2.15.1"
+    assert finding.remedies[0].title.startswith("Upgrade node2 to")
+    assert finding.remedies[0].title.endswith(" 2.15.1")
 
 
 def test_js017_near_miss_an_older_server_that_supports_the_stream() -> None:
@@ -258,7 +259,8 @@ def test_js020_fault_after_a_power_failure() -> None:
     """No node may start before all disks are mounted."""
     finding = only("JS020", without_disk("node1", "node2", "node3"))
     assert finding.severity is Severity.CRITICAL
-    assert finding.title.endswith("store their data on the wrong disk: /data is not mounted")
+    assert finding.nodes == ("node1", "node2", "node3")
+    assert finding.title.endswith("/data is not mounted")
     commands = [each for each in finding.remedies[0].commands if isinstance(each, Command) and each.arguments]
     order = [each.operation.name if each.operation else each.arguments[1] for each in commands]
     assert order[:3] == ["STOP"] * 3

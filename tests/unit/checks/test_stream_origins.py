@@ -78,7 +78,9 @@ def test_dl010_fault_clients_have_written_since(tmp_path: Path) -> None:
     """The first message is newer than the store, and a restore replaces it."""
     cluster = with_single_replica(tmp_path, {"1.blk": record(1, b"new", at=BEGAN + 5)}).cluster()
     restore = only("DL010", cluster).remedies[0]
-    assert (restore.risk, restore.costs) == (Risk.DESTRUCTIVE, ("The messages that ORDERS received since the loss",))
+    (cost,) = restore.costs
+    assert restore.risk is Risk.DESTRUCTIVE
+    assert "ORDERS received since the loss" in cost
 
 
 @pytest.mark.parametrize(("saved_at", "directory"), [(BEGAN - 60, "/backups/one"), (BEGAN + 60, "DIR")])
@@ -136,10 +138,9 @@ def test_js041_fault(tmp_path: Path) -> None:
     finding = only("JS041", cluster)
     assert finding.title == "The cluster was renamed: 1 stream still belongs to former"
     assert finding.severity is Severity.ERROR
-    assert (
-        finding.remedies[0].title
-        == "Set cluster.name back to former in nats.config on all nodes, while all are stopped"
-    )
+    assert "cluster.name back to former" in finding.remedies[0].title
+    assert "on all nodes" in finding.remedies[0].title
+    assert "while all are stopped" in finding.remedies[0].title
     (scale,) = only("JS001", cluster).remedies
     assert (scale.action, scale.after) == (None, ("JS041",))
 

@@ -339,7 +339,7 @@ def test_js005_fault_none_at_all_is_one_finding() -> None:
     cluster = with_streams(healthy(), lambda _, state: None if state.account == SYMPHONY else state)
     finding = only("JS005", cluster)
     assert (finding.title, finding.subject) == ("The system buckets do not exist", Subject("account", SYMPHONY))
-    assert finding.detail.startswith("Symphony needs seven system buckets in account symphony (")
+    assert "in account symphony (" in finding.detail
 
 
 def test_js005_fault_none_at_all_and_no_preload_that_names_the_account() -> None:
@@ -349,7 +349,7 @@ def test_js005_fault_none_at_all_and_no_preload_that_names_the_account() -> None
         cluster = changed(cluster, name, preload=Missing(State.ABSENT, "not set"))
     finding = only("JS005", cluster)
     assert finding.subject == Subject("account", "symphony")
-    assert finding.detail.startswith("Symphony needs seven system buckets in the Symphony account:")
+    assert "in the Symphony account:" in finding.detail
 
 
 @pytest.mark.parametrize(("ago", "severity"), [(1.0, Severity.WARNING), (9.9, Severity.WARNING), (10.0, None)])

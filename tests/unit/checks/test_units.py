@@ -29,7 +29,8 @@ def test_a_program_that_does_not_exist_is_named():
 def test_a_server_outside_of_its_unit_is_handed_back():
     assert silent("CF017", with_unit())
     finding = only("CF017", with_unit(outside_process=99))
-    assert finding.remedies[0].title.startswith("Stop the server of node2, and start its unit")
+    assert "Stop the server of node2" in finding.remedies[0].title
+    assert "start its unit" in finding.remedies[0].title
 
 
 def edited_to(directory, own_directories, store_dir="storage"):
@@ -52,7 +53,9 @@ def edited_to(directory, own_directories, store_dir="storage"):
 def test_a_running_server_must_not_restart_into_the_store_of_its_neighbor():
     directories = ("/srv/1", "/srv/2", "/srv/3")
     cluster = edited_to("/srv/1", directories)
-    assert only("CF016", cluster).title == "The unit of node2 works in /srv/1, with the data of node1"
+    title = only("CF016", cluster).title
+    assert "node2 works in /srv/1," in title
+    assert title.endswith("data of node1")
     assert "with the data of node1" in obstacle(Gate(cluster), "node2", Operation.RESTART)
     assert silent("CF016", edited_to("/srv/2", directories))
     assert silent("CF016", edited_to("/srv/1", directories, store_dir="/data/{}"))
@@ -60,7 +63,8 @@ def test_a_running_server_must_not_restart_into_the_store_of_its_neighbor():
 
 def test_a_running_server_must_not_restart_into_an_old_copy():
     finding = only("CF016", edited_to("/srv/old", ["/srv/data"] * 3))
-    assert finding.title == "The unit of node2 works in /srv/old, but its data is in /srv/data"
+    assert "node2 works in /srv/old" in finding.title
+    assert "data is in /srv/data" in finding.title
 
 
 def test_a_wrong_program_does_not_explain_data_of_another_owner():

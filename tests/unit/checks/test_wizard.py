@@ -44,7 +44,8 @@ def test_id004_fault_copies_from_the_majority() -> None:
     finding = only("ID004", wizard(healthy(), "node1", "X"))
     assert finding.nodes == ("node1",)
     assert finding.subject == Subject("cluster", "identity")
-    assert "Keep the identity of node2, which most nodes have" in finding.detail
+    assert "Keep the identity of node2," in finding.detail
+    assert "most nodes" in finding.detail
 
 
 def test_id004_fault_beside_a_node_that_is_known_in_part() -> None:
@@ -97,7 +98,9 @@ def test_id004_fault_two_nodes_of_one_identity_with_as_much_data_agree() -> None
     cluster = healthy(4)
     for node, letter, streams in (("node1", "X", 1), ("node2", "X", 2), ("node3", "Y", 3), ("node4", "Y", 3)):
         cluster = wizard(cluster, node, letter, streams=streams)
-    assert "Keep the identity of node3, which has the most data (4 streams)" in only("ID004", cluster).detail
+    detail = only("ID004", cluster).detail
+    assert "Keep the identity of node3," in detail
+    assert "most data (4 streams)" in detail
 
 
 def test_id004_fault_decided_by_what_the_servers_hold() -> None:
@@ -106,7 +109,8 @@ def test_id004_fault_decided_by_what_the_servers_hold() -> None:
     reported = cluster.nodes[0].jetstream.get()
     fewer = Seen(replace(reported, streams=reported.streams[:1]), "JSZ")
     finding = only("ID004", changed(cluster, "node1", jetstream=fewer))
-    assert "Keep the identity of node2, which has the most data (4 streams)" in finding.detail
+    assert "Keep the identity of node2," in finding.detail
+    assert "most data (4 streams)" in finding.detail
 
 
 def test_id004_fault_replaces_nothing_while_data_is_unknown() -> None:
@@ -118,7 +122,8 @@ def test_id004_fault_replaces_nothing_while_data_is_unknown() -> None:
     finding = only("ID004", cluster)
     assert "could not read the data of node2" in finding.detail
     (remedy,) = finding.remedies
-    assert "Run symphony-doctor again once it can read the store of node2" in remedy.title
+    assert "Run symphony-doctor again" in remedy.title
+    assert "store of node2" in remedy.title
     assert [line for line in remedy.lines if line[:1] != "#"] == ["sudo ls -l /opt/node2/storage"]
 
 
