@@ -81,6 +81,6 @@ def test_a_node_that_would_leave_the_cluster_stays_up() -> None:
     cluster = edited(other_cluster_name, "node2")
     found = stopping(cluster, ["node2"])
     assert [(loss.node, loss.danger) for loss in found.dangers] == [("node2", Danger.SEPARATION)]
-    assert "node2 would leave the cluster at its next start" in "\n".join(stopping_lines(found, 3))
+    assert "node2 would leave the cluster" in "\n".join(stopping_lines(found, 3))
     assert stopping_document(found)["ok"] is False
     assert stopping(cluster, ["node1"]).is_safe

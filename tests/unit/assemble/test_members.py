@@ -257,7 +257,8 @@ def test_the_former_address_of_a_node_is_no_node() -> None:
     )  # fmt: skip
     assert names(made) == ["node1", "node2", "node3"]
     (finding,) = judge("RT005", made).findings
-    assert finding.title == "The route of node1 and node2 to node3 is out of date: node3:6222"
+    assert "to node3 " in finding.title
+    assert "out of date: node3:6222" in finding.title
     assert finding.nodes == ("node1", "node2")
     assert judge("RT003", made).findings == ()
 

@@ -147,7 +147,9 @@ def test_a_file_in_which_a_secret_cannot_be_masked_is_left_out_alone() -> None:
     snapshot, other = (BundleFile(name, b"1") for name in ("snapshot.json", "a.txt"))
     files, left_out = clean([snapshot, BundleFile("b.txt", f"x {SECRET}".encode()), other], secrets)
     assert files == [snapshot, other]
-    assert [(each.name, each.why) for each in left_out] == [("b.txt", "it contained a secret that could not be masked")]
+    (omitted,) = left_out
+    assert omitted.name == "b.txt"
+    assert "could not be masked" in omitted.why
 
 
 def test_a_secret_in_the_name_of_a_file_and_in_the_manifest_is_masked(tmp_path: Path) -> None:

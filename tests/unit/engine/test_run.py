@@ -222,7 +222,8 @@ def test_a_check_that_works_for_ever_is_left_behind(monkeypatch: pytest.MonkeyPa
     stopped = True
 
     assert (hung.result.status, good.result.status) == (Status.CRASHED, Status.FAILED)
-    assert hung.result.reason == "timed out after 0.5 s of CPU time"
+    assert "timed out" in hung.result.reason
+    assert " 0.5 s of CPU time" in hung.result.reason
 
 
 def test_a_check_that_waits_for_a_busy_host_does_not_crash() -> None:

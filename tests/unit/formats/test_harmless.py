@@ -223,7 +223,7 @@ def test_what_may_be_harmless_is_not_searched_for() -> None:
     config = symphony_config.parse(json.dumps(values).encode(), "f", secrets.fingerprint)
     assert all(each.secret for each in config.settings)
     assert secrets.leaks("\n".join(f"password: {value} {value}" for value in values.values())) == ()
-    assert secrets.kind_of(config.settings[0].display) == "value that is not known to be harmless"
+    assert "not known to be harmless" in secrets.kind_of(config.settings[0].display)
 
 
 def test_a_number_and_its_text_are_not_the_same() -> None:

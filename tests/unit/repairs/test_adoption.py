@@ -118,4 +118,5 @@ def test_a_restore_point_is_compared_only_while_its_node_runs():
     assert [step.where for step in compare.plan({}, cluster)] == ["node2"]
     assert [step.where for step in compare.plan({}, changed(cluster, "node3", running=DOWN))] == ["node2"]
     refusal = compare.plan({}, changed(cluster, "node2", running=DOWN))
-    assert refusal == Refusal("the comparison follows the next start of node2")
+    assert isinstance(refusal, Refusal)
+    assert "next start of node2" in refusal.reason

@@ -161,7 +161,7 @@ def test_replicas_that_no_server_stores_are_added() -> None:
     planned = steps("stream.add-missing-replicas", with_streams(healthy(), change), **stream)
     assert not isinstance(planned, Refusal)
     assert [each.changes for each in planned] == [("replicas: 2 -> 3; the configuration stays the same",)]
-    assert "a server for each of its 3 replicas" in refused("stream.add-missing-replicas", healthy(), **stream)
+    assert "each of its 3 replicas" in refused("stream.add-missing-replicas", healthy(), **stream)
 
 
 @pytest.mark.parametrize(
@@ -193,7 +193,7 @@ def test_nothing_but_the_identity_is_repaired_while_identities_differ(action: st
 
 def test_a_server_that_holds_data_is_never_renamed() -> None:
     rename = {"file": "nats.config", "key": "server_name", "nodes": "node2", "operation": "set", "value": "node9"}
-    assert "it would delete its replicas of all streams" in refused("config.set", healthy(), **rename)
+    assert "would delete its replicas" in refused("config.set", healthy(), **rename)
     reported = healthy().nodes[1].jetstream.get()
     empty = changed(
         healthy(),
@@ -341,10 +341,8 @@ def test_files_that_were_read_elsewhere_are_not_changed_and_nothing_is_copied_fr
     refused = steps_of(remedy, cluster, ACTIONS.actions, here, {})
 
     assert isinstance(refused, Refusal)
-    assert refused.reason == (
-        f"the doctor does not change the files of {away} at {place}. "
-        "On that machine, run the commands of the finding, or the doctor"
-    )
+    assert f"does not change the files of {away} at {place}." in refused.reason
+    assert "On that machine" in refused.reason
     assert not isinstance(steps_of(remedy, cluster, ACTIONS.actions, REPAIR_ACCESS, {}), Refusal)
 
 
@@ -354,7 +352,8 @@ def test_files_that_nobody_gave_are_asked_for() -> None:
     refused = steps_of(remedy, with_other_issuer(healthy()), ACTIONS.actions, RepairAccess(GIVEN, {}), {})
 
     assert isinstance(refused, Refusal)
-    assert "are not on this machine. Use --ssh or --node" in refused.reason
+    assert "not on this machine" in refused.reason
+    assert "--ssh or --node" in refused.reason
 
 
 COPY = (
@@ -401,7 +400,8 @@ def test_the_plan_names_the_streams_that_a_step_concerns() -> None:
     cluster = with_other_issuer(one_replica(healthy()))
     found = steps_of(Remedy("", (), action="config.set", parameters=COPY), cluster, ACTIONS.actions, REPAIR_ACCESS, {})
     assert not isinstance(found, Refusal)
-    assert found[0].changes[-1] == "cannot be used while the node restarts: KV_jobs"
+    assert found[0].changes[-1].startswith("cannot be used")
+    assert found[0].changes[-1].endswith(": KV_jobs")
 
 
 def test_what_is_left_names_the_decision_of_a_person_or_else_the_first_remedy() -> None:

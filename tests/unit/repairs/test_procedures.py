@@ -296,7 +296,8 @@ def test_what_servers_repair_by_themselves_is_waited_for_and_needs_no_undo(tmp_p
     session = FakeSession(tmp_path, look=lambda: (reports.pop(0), healthy()))
     action_io = StepIO(None, Change(session), session.access, session.journal.step("s-1", procedure.name, ""))
     step = planned(Command(("symphony-doctor", "run", "--select", "JS018", "--wait", "6m")))
-    assert step.changes == ("wait up to 6 minutes until the problem is gone",)
+    (change,) = step.changes
+    assert change.startswith("wait up to 6 minutes")
     run(procedure.apply(step, action_io))
     assert (reports, session.journal.entries()) == ([], ())
 

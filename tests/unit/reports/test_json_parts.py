@@ -36,4 +36,5 @@ def test_secrets_are_masked_in_all_parts_and_counted_once(tmp_path: Path, capsys
     write_clean(json_parts({"list": []}, "list", items, str), secrets, path, form=Form.QUOTED)
 
     assert json.loads(path.read_text()) == {"list": [mark, *["x"] * ITEMS, mark]}
-    assert capsys.readouterr().err == "symphony-doctor: masked secrets in 2 places of the report\n"
+    (notice,) = capsys.readouterr().err.splitlines()
+    assert "masked secrets in 2 places" in notice

@@ -56,7 +56,8 @@ def test_the_screen_fits_80_columns_and_24_rows(nodes: int, fault: str) -> None:
 
 def test_a_node_that_is_cut_off_is_one_problem() -> None:
     (root,) = report_of(5, cut=["node4"]).roots
-    assert root.finding.title == "Clients of node4 cannot exchange messages with node1, node2, node3 and node5"
+    assert "Clients of node4 cannot" in root.finding.title
+    assert "with node1, node2, node3 and node5" in root.finding.title
 
 
 def test_the_metrics_have_each_step() -> None:

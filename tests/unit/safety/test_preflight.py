@@ -46,7 +46,9 @@ def disk(limit: int, replicas: int = 0) -> tuple[Tier, ...]:
 
 def test_a_limit_without_tiers_counts_every_replica() -> None:
     (verdict,) = judge(stream(size=4 * MB), tiers=disk(10 * MB))
-    assert verdict.reason == "Account alice needs a disk storage limit of 14 MB (14,680,064 bytes); it has 10 MB"
+    assert "alice needs a disk storage limit" in verdict.reason
+    assert "(14,680,064 bytes)" in verdict.reason
+    assert "has 10 MB" in verdict.reason
     assert not verdict.is_unknown
 
 

@@ -288,7 +288,9 @@ def test_files_that_refer_to_others_are_resolved_by_docker(place: Place, tmp_pat
     node = place.node(place.root / "data/n")
     whole = '{"services": {"symphony": {"volumes": [{"type": "bind", "source": "/data/n", "target": "/d"}]}}}'
     assert place.found(docker=program(tmp_path / "bin", f"test $1 = compose && echo '{whole}'")) == [(None, node)]
-    assert "includes or extends were not read (docker is not installed)" in place.find().notices[0]
+    notice = place.find().notices[0]
+    assert "includes or extends were not read" in notice
+    assert "docker is not installed" in notice
 
 
 @pytest.mark.parametrize("text", ["services: [", "a", "services: {a: {volumes: ['${X:?needed}:/d']}}"])

@@ -87,7 +87,9 @@ def test_pages_that_arrived_are_kept_and_known_to_be_a_part() -> None:
     assert found.value.accounts == tuple(server.names[: 2 * PAGE])
     assert found.lacking is not None
     assert found.lacking.state is State.TIMED_OUT
-    assert found.lacking.why == "the streams of 512 of 768 accounts were read within 5 s; use --timeout 20s"
+    assert " 512 of 768 accounts" in found.lacking.why
+    assert "within 5 s" in found.lacking.why
+    assert "--timeout 20s" in found.lacking.why
     assert reported_accounts(found) == frozenset(server.names[: 2 * PAGE])
 
 

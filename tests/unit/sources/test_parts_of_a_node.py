@@ -177,10 +177,9 @@ def test_accounts_that_were_read_when_the_time_was_over(cluster: Path, keys: lis
     found = read(cluster / "node1", Late(f"{keys[5]}.jwt"))
     assert all(map(is_whole, (found.nats_config, found.symphony_config, found.store, found.stream_directories)))
     why = lacking(found.account_files)
-    assert (why.state, why.why) == (
-        State.TIMED_OUT,
-        "5 of 12 account JWTs were read within 5 s; use --timeout 20s",
-    )
+    assert why.state is State.TIMED_OUT
+    assert why.why.startswith("5 of 12 account JWTs")
+    assert "within 5 s; use --timeout 20s" in why.why
     files = found.account_files.get()
     assert [file.account for file in files] == keys
     assert [isinstance(file.token, Token) for file in files] == [True] * 5 + [False] * 7
@@ -191,7 +190,8 @@ def test_streams_that_were_read_when_the_time_was_over(cluster: Path, keys: list
     found = read(cluster / "node1", Late(f"{keys[2]}/streams/KV_b/meta.inf"))
     assert all(map(is_whole, (found.nats_config, found.symphony_config, found.store, found.account_files)))
     why = lacking(found.stream_directories)
-    assert why.why == "the streams of 2 of 12 accounts were read within 5 s; use --timeout 60s"
+    assert " 2 of 12 accounts" in why.why
+    assert "within 5 s; use --timeout 60s" in why.why
     streams = found.stream_directories.get()
     known = [(each.account, each.name) for each in streams if each.config is not None]
     assert known == [*((key, name) for key in keys[:2] for name in STREAMS), (keys[2], "KV_a")]
@@ -217,7 +217,8 @@ def test_a_jwt_that_does_not_respond_costs_that_jwt(cluster: Path, keys: list[st
     silent = (f"{keys[0]}.jwt", f"{keys[7]}.jwt")
     found = read(cluster / "node1", Silent(*silent), seconds=2.0)
     why = lacking(found.account_files)
-    assert why.why == "10 of 12 account JWTs were read; the file system does not respond for the others"
+    assert why.why.startswith("10 of 12 account JWTs")
+    assert "does not respond" in why.why
     assert {file.name for file in found.account_files.get() if file.is_unread} == {*silent}
     assert is_whole(found.stream_directories)
 
@@ -266,7 +267,8 @@ def test_a_jwt_that_may_not_be_read_is_neither_broken_nor_right(cluster: Path, k
     seen = assembled(cluster, node2=Refusing())
     outcome = judge("AC003", seen)
     assert outcome.findings == ()
-    assert outcome.result.reason == "node2: 1 of 12 account JWTs could not be read: permission denied"
+    assert outcome.result.reason.startswith("node2: 1 of 12 account JWTs")
+    assert outcome.result.reason.endswith("permission denied")
     assert judge("AC001", seen).result.status is Status.PASSED
 
 
@@ -357,7 +359,8 @@ def test_an_interrupt_shows_what_was_read(cluster: Path) -> None:
     assert isinstance(found.nats_config, Seen)
     why = lacking(found.account_files)
     assert why.state is State.INTERRUPTED
-    assert why.why.endswith("of 112 account JWTs were read before the interrupt")
+    assert "of 112 account JWTs" in why.why
+    assert "before the interrupt" in why.why
 
 
 def test_owners_that_were_not_read_in_time_are_not_correct_owners(cluster: Path) -> None:

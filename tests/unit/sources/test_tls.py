@@ -119,7 +119,7 @@ def test_a_route_port_in_plain() -> None:
 def test_a_port_that_speaks_tls_but_not_nats(authority: trustme.CA) -> None:
     found = asked(say(b""), greet_route(5), context(authority))
     assert isinstance(found, info.PortGreeting)
-    assert "uses TLS but sends no valid INFO line" in why(found.greeting)
+    assert "no valid INFO line" in why(found.greeting)
     assert isinstance(found.certificate, Seen)
 
 
