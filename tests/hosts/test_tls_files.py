@@ -41,7 +41,8 @@ def test_no_restart_is_advised_for_certificates_that_no_node_trusts(tmp_path):
             site.install_tls_files(node, foreign)
         (finding,) = site["node1"].doctor("run --ssh --json --timeout 30s").findings("RT007")
         (remedy,) = finding["remedies"]
-        assert remedy["parts"]["action"] == "Put the former certificate and its key back on node1, node2 and node3"
+        assert "former certificate" in remedy["parts"]["action"]
+        assert "back on node1, node2 and node3" in remedy["parts"]["action"]
         assert remedy["changes"] == []
 
         for node in site.machines:

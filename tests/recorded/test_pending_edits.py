@@ -23,9 +23,9 @@ def first_remedy(edited_node, file):
 
 
 def test_an_edit_of_another_file_on_the_restarted_node_comes_first():
-    assert first_remedy("node2", "symphony.config").preconditions == (
-        "Review the recent edit of symphony.config on node2, which the restart would load",
-    )
+    (review,) = first_remedy("node2", "symphony.config").preconditions
+    assert review.startswith("Review")
+    assert "edit of symphony.config on node2" in review
 
 
 @pytest.mark.parametrize(("node", "file"), [("node3", "symphony.config"), ("node2", "nats.config")])

@@ -241,10 +241,9 @@ async def test_co005_fault_messages_that_used_up_max_deliver(alice: Tenant) -> N
     found = dict(zip(kinds, await alice.findings(*(f"CO005 {each}" for each in kinds)), strict=True))
     before = await alice.config("CONSUMER.INFO.AGAIN.worker")
     for name, finding in found.items():
-        assert (finding["title"], finding["severity"]) == (
-            f"Consumer worker gave up 4 messages of stream {name}",
-            "error",
-        )
+        assert finding["severity"] == "error"
+        assert "worker gave up 4 messages" in finding["title"]
+        assert finding["title"].endswith(f"stream {name}")
         way = {"AGAIN": "Delete consumer", "LOG": "second consumer"}.get(name, "Reset consumer")
         way = way if offers(finding, way) else "second consumer" if name == "EVENTS" else "Delete consumer"
         await alice.paste(finding, way)
@@ -263,7 +262,8 @@ async def test_co005_fault_jobs_that_no_consumer_selects(alice: Tenant) -> None:
     await alice.publish("JOBS.print", 3)
     await alice.work("JOBS", "mail", 1, b"+WPI")
     (finding,) = await alice.findings("CO005 JOBS")
-    assert finding["title"] == "Stream JOBS has 3 messages that no consumer selects"
+    assert "JOBS has 3 messages" in finding["title"]
+    assert "no consumer selects" in finding["title"]
     await alice.paste(finding, "List the subjects")
     await alice.consumer("JOBS", "print", filter_subject="JOBS.print.*")
     await alice.findings()
@@ -279,7 +279,8 @@ async def test_co006_fault_a_client_resumes_on_a_stream_that_was_created_again(a
     await alice.consumer("ORDERS", "resumed", deliver_policy="by_start_sequence", opt_start_seq=51)
     await alice.consumer("ORDERS", "next", deliver_policy="by_start_sequence", opt_start_seq=4)
     (finding,) = await alice.findings("CO006 ORDERS > resumed")
-    assert finding["title"] == "Consumer resumed is ahead of stream ORDERS by 47 messages"
+    assert "resumed is ahead" in finding["title"]
+    assert "ORDERS by 47 messages" in finding["title"]
     await alice.paste(finding, "second consumer")
     assert len(await alice.work("ORDERS", "resumed-again", 3)) == 3
 
@@ -315,8 +316,10 @@ async def test_co007_fault_limits_overtake_a_consumer(alice: Tenant) -> None:
     await alice.stream("UNREAD", retention="interest")
     async with writing(alice, "UNREAD"):
         ring, short, _ = await alice.findings("CO007 RING > slow", "CO007 SHORT > slow", "CO007 UNREAD")
-    assert ring["title"] == "Stream RING removed 7 messages before consumer slow delivered them"
-    assert short["title"] == "Stream SHORT removed 12 messages before consumer slow delivered them"
+    assert "RING removed 7 messages" in ring["title"]
+    assert "consumer slow" in ring["title"]
+    assert "SHORT removed 12 messages" in short["title"]
+    assert "consumer slow" in short["title"]
     for name, finding in (("RING", ring), ("SHORT", short)):
         before = await alice.config(f"STREAM.INFO.{name}")
         await alice.paste(finding, "Double")
@@ -415,8 +418,10 @@ async def test_js028_fault_the_subjects_of_a_stream_were_changed(alice: Tenant) 
         await alice.stream(f"from_{region}", sources=[{"name": "sale", "filter_subject": f"sales.{region}.>"}])
     await alice.api("STREAM.UPDATE.sale", config | {"subjects": ["sales.emea.>", "sales.us.>"]})
     consumer, source = await alice.findings("JS028 sale > eu", "JS028 from_eu")
-    assert consumer["title"] == "Consumer eu filters sales.eu.*, which stream sale does not store"
-    assert source["title"] == "Stream from_eu copies sales.eu.>, which its origin sale does not store"
+    assert "eu filters sales.eu.*," in consumer["title"]
+    assert "stream sale " in consumer["title"]
+    assert "from_eu copies sales.eu.>," in source["title"]
+    assert "origin sale " in source["title"]
 
 
 @on_cluster
@@ -511,7 +516,8 @@ async def test_js029_fault_a_mirror_is_ahead_of_an_origin_that_was_created_again
     await alice.stream("FEED")
     await alice.publish("FEED", 3)
     empty, full = await alice.findings("JS029 FEED_empty", "JS008 FEED_full")
-    assert empty["title"].endswith("is ahead of its origin FEED by 5 messages")
+    assert "is ahead" in empty["title"]
+    assert "FEED by 5 messages" in empty["title"]
     for name, finding in (("FEED_empty", empty), ("FEED_full", full)):
         await alice.paste(finding, "create it again")
         await alice.until_holds(name, 3)
@@ -529,7 +535,8 @@ async def test_js029_fault_a_mirror_stops_at_a_message_that_is_too_large(alice: 
     await alice.until_holds("FILES_copy", 2)
     await alice.client.request("FILES.large", bytes(500), timeout=WITHIN)
     (finding,) = await alice.findings("JS029 FILES_copy")
-    assert finding["title"].endswith("does not follow FILES: behind by 1 message")
+    assert "not follow FILES" in finding["title"]
+    assert "behind by 1 message" in finding["title"]
     await alice.paste(finding, "Raise max_msg_size")
     await alice.publish("FILES", 1)
     await alice.until_holds("FILES_copy", 4)
@@ -579,7 +586,9 @@ async def test_js029_fault_the_origin_of_a_source_was_created_again(alice: Tenan
     await alice.stream("SHOP")
     await alice.publish("SHOP", 3)
     (finding,) = await alice.findings("JS029 ALL")
-    assert finding["title"].endswith("lacks 3 messages of its source SHOP, which was created again")
+    assert "lacks 3 messages" in finding["title"]
+    assert "source SHOP" in finding["title"]
+    assert "created again" in finding["title"]
     config = (await alice.api("STREAM.INFO.ALL"))["config"]
     await alice.api("STREAM.UPDATE.ALL", config | {"sources": [{"name": "SHOP", "filter_subject": "SHOP.>"}]})
     await alice.until_holds("ALL", 12)

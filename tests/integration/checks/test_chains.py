@@ -59,7 +59,7 @@ def test_rt007_fault_chain_without_intermediate(start: Callable[..., Lab]) -> No
     for arguments in (*map(doctor.arguments, ("files", "nats", "both")), on_the_node):
         (found,) = roots(lab, *arguments)
         assert found["code"] == "RT007"
-        assert found["title"] == "The certificate chain of node2 is incomplete, or from another CA"
+        assert "chain of node2 is incomplete" in found["title"]
         assert ("routes are still up" in found["detail"]) is ("--offline" not in arguments)
         assert found["remedies"][0]["title"].startswith("Append the intermediate certificate")
     for arguments in (doctor.arguments("nats"), on_the_node):

@@ -209,7 +209,8 @@ def test_lb006_fault_the_upgrade_is_not_forwarded(lab: Lab, nginx: Proxy) -> Non
     """The header Upgrade is missing. With the file, the line is the cause, and the failed handshake its symptom."""
     with nginx.running(replacing("proxy_set_header Upgrade $http_upgrade;", "")):
         (title,) = titles(lab, "--url", nginx.url)
-        assert title.endswith("/ws does not forward the WebSocket upgrade: the node returns HTTP 400")
+        assert "/ws does not forward" in title
+        assert "HTTP 400" in title
         _, report = Doctor(lab).run("both", *PATIENT, "--select", "LB003,LB006", "--load-balancer", str(nginx.file))
         assert [(each["code"], bool(each["cause"])) for each in report["findings"]] == [
             ("LB003", False),

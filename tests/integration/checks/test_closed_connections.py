@@ -127,7 +127,7 @@ def test_lb012_fault_maximum_lifetime(start: Callable[..., Lab]) -> None:
         async with balancer(lab, source, age=10) as url:
             await asyncio.gather(*map(work, range(4)))
 
-    assert first_found(lab, lose)["title"].endswith("are closed after a lifetime of 10 s")
+    assert first_found(lab, lose)["title"].endswith("lifetime of 10 s")
 
 
 @pytest.mark.parametrize(

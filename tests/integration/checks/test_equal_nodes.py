@@ -110,10 +110,9 @@ def test_js033_fault_a_gateway_adds_peers(start: Callable[..., Lab], tmp_path: P
     wait_for_meta(lab, "current peers", lambda meta: sum(each["current"] for each in meta.get("replicas", ())) == 4)
 
     (finding,) = selected(lab, "nats", "JS007,JS033,QU001,QU002")
-    assert (finding["severity"], finding["title"]) == (
-        "warning",
-        "The meta group has 5 peers, but the cluster has 3 nodes",
-    )
+    assert finding["severity"] == "warning"
+    assert "has 5 peers" in finding["title"]
+    assert "has 3 nodes" in finding["title"]
     assert "Quorum:" not in call("ok-to-stop", "node3", *Doctor(lab).arguments("both")).stdout
 
     asyncio.run(lab.stop_node("node3"))

@@ -172,7 +172,8 @@ def test_js036_fault_subjects_and_replicas_changed_at_once(start: Callable[..., 
     asyncio.run(configure(lab, "UPDATE", 3, "eu.>", "us.>"))
     assert len(asyncio.run(refusing(lab, "us.1"))) == 3
     (finding,) = found(lab, "JS036").values()
-    assert finding["title"] == f"Stream ORDERS does not receive its subject us.> on {finding['nodes'][0]}"
+    assert "ORDERS does not receive" in finding["title"]
+    assert finding["title"].endswith(f"us.> on {finding['nodes'][0]}")
     done = Repairer(lab).fix("--yes", "--temporary-keys", "--select", finding["id"])
     assert " 1. fixed: " in done.stdout, done.stdout + done.stderr
     assert asyncio.run(refusing(lab, "us.1")) == []

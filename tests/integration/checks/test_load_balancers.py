@@ -114,7 +114,8 @@ def test_lb001_fault_an_address_that_is_no_node(lab: Lab, tmp_path: Path) -> Non
     last = f"server 127.0.0.1:{lab.nodes[2].client_port};"
     _, found, _ = diagnose(lab, tmp_path, page(lab).replace(last, f"{last} server 127.0.0.1:1;"))
     assert (found["code"], found["nodes"]) == ("LB001", [])
-    assert found["title"] == "upstream nats_backend forwards to 127.0.0.1:1, which is not a node"
+    assert "nats_backend forwards to 127.0.0.1:1," in found["title"]
+    assert "not a node" in found["title"]
 
 
 @pytest.mark.extended

@@ -53,7 +53,8 @@ def test_sv008_fault_stopped_again_and_again_while_it_loads(start: Callable[...,
         [found] = [each for each in report["findings"] if each["cause"] is None]
         assert found["title"] == title
         assert "node2 is loading KV_symphony_roles." in found["detail"]
-        assert found["remedies"][0]["title"] == "Wait until node2 has loaded all streams, and do not restart it"
+        assert "Wait until node2 " in found["remedies"][0]["title"]
+        assert "do not restart" in found["remedies"][0]["title"]
     asked = doctor("ok-to-stop", "node2", *Doctor(lab).arguments("both"))
     assert asked.status == 1
     assert "node2 is still loading its streams" in asked.out

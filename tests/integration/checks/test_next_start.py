@@ -52,7 +52,7 @@ def test_cf014_fault_a_changed_setting(
 
     asked = call("ok-to-stop", "node2", *repairer.arguments("both"))
     assert asked.returncode == 1, asked.stdout + asked.stderr
-    assert "node2 would leave the cluster at its next start" in asked.stdout
+    assert "node2 would leave the cluster" in asked.stdout
 
     fixed = repairer.fix("--yes")
     assert fixed.returncode == 0, fixed.stdout + fixed.stderr

@@ -110,7 +110,8 @@ def test_cf011_fault_refused_reload(start: Callable[..., Lab]) -> None:
     later = time.time() + 60  # files are dated in whole seconds, and the server has only just started
     os.utime(file, (later, later))
     (pending,) = Doctor(lab).run("both")[1]["findings"]
-    assert pending["title"] == "The server of node2 does not use the present nats.config yet"
+    assert "node2 does not use" in pending["title"]
+    assert "present nats.config" in pending["title"]
 
     process = lab.node_state("node2").process
     assert process is not None

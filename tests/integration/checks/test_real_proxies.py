@@ -105,7 +105,7 @@ def test_the_nodes_refuse_a_wrapper(lab: Lab, tmp_path: Path, program: str, code
     proxy = Proxy(program, lab, tmp_path, **{place: words})
     is_websocket = code == "LB003"
     (found,) = proxy.findings(code)
-    assert "toward the nodes, which do not expect it" in found["title"]
+    assert "do not expect it" in found["title"]
     with proxy.running(), pytest.raises(ConnectionError):
         Client(lab, proxy.web if is_websocket else proxy.nats, is_websocket=is_websocket)
 

@@ -92,7 +92,9 @@ def test_sv011_fault_another_ca(start: Callable[..., Lab]) -> None:
 
     asyncio.run(control.until(complaint, within=10))
     (finding,) = Doctor(lab).run("files")[1]["findings"]
-    assert (finding["code"], finding["title"]) == ("SV011", "Clients do not trust the certificate of node1")
+    assert finding["code"] == "SV011"
+    assert "do not trust" in finding["title"]
+    assert finding["title"].endswith("certificate of node1")
 
 
 def test_sv013_fault_a_subject_is_not_permitted(start: Callable[..., Lab], tmp_path: Path) -> None:

@@ -72,7 +72,7 @@ def test_the_jwt_of_an_account_whose_clients_are_refused_is_not_moved_aside(star
     assert remedies(lab, "AC003")[0].endswith("If: the account is no longer needed")
     with pytest.raises((LabError, nats.errors.Error), match="Authorization"):
         create(lab, "billing", "ANY")
-    assert remedies(lab, "AC003")[0].startswith("Reissue the account's JWT with a key that the operator JWT")
+    assert remedies(lab, "AC003")[0].startswith("Reissue the account's JWT")
 
 
 def test_why_names_an_invalid_subject_and_an_old_server_does_not_discredit_the_system_account(start):

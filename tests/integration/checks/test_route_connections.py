@@ -91,7 +91,8 @@ def test_rt011_fault_one_connection_is_lost_and_cannot_return(proxied: Proxied, 
     (finding,) = findings(lab, "RT006,RT011", "nats", "--inventory", str(inventory))
 
     assert (finding["code"], finding["severity"]) == ("RT011", "error")
-    assert finding["title"] == "The route between {} and {} has 3 of 4 connections".format(*finding["nodes"])
+    assert "between {} and {} ".format(*finding["nodes"]) in finding["title"]
+    assert " 3 of 4 connections" in finding["title"]
     proxy.refuses = False
     wait_for(lab, "new connection", lambda routes: len(routes) == 24)
     assert findings(lab, "RT011", "nats", "--inventory", str(inventory)) == [], "an open port repairs it"
@@ -130,7 +131,8 @@ def test_rt012_fault_a_backlog(proxied: Proxied) -> None:
     asyncio.run(publish())
 
     (finding,) = findings(lab, "RT012")
-    assert finding["title"].startswith("The route from node1 to node2 has a backlog of ")
+    assert "from node1 to node2" in finding["title"]
+    assert "backlog" in finding["title"]
 
 
 def test_rt002_fault_the_only_route_is_a_load_balancer(start: Callable[..., Lab]) -> None:

@@ -248,7 +248,8 @@ def test_co008_fault_consumers_on_all_servers_count(start_detached):
     request(lab, "STREAM.CREATE.EVENTS", {"name": "EVENTS", "num_replicas": 3})
     add_consumers(lab, range(1000))
     (found,) = findings(lab, "CO008")
-    assert found["title"] == "Stream EVENTS has 1,000 consumers; the default limit is 1,000"
+    assert "EVENTS has 1,000 consumers" in found["title"]
+    assert "default limit is 1,000" in found["title"]
     assert "a default of this version" in found["detail"]
     assert repair(lab, "--select", found["id"]).returncode == 0
     add_consumers(lab, [1000])

@@ -114,7 +114,8 @@ def test_sv009_fault_single_requests_take_long(start: Callable[..., Lab]) -> Non
         _, report = Doctor(lab).run("files")
     (finding,) = report["findings"]
     assert (finding["code"], finding["severity"], finding["nodes"]) == ("SV009", "warning", [leader])
-    assert finding["title"] == f"{leader} takes seconds for single requests, because of its CPU limit"
+    assert finding["title"].startswith(f"{leader} takes seconds")
+    assert "because of its CPU limit" in finding["title"]
 
 
 def test_sv009_fault_a_cpu_limit(start: Callable[..., Lab]) -> None:

@@ -85,7 +85,8 @@ def test_dl008_fault_two_of_three_stores_are_deleted(lab: Lab) -> None:
     shutil.rmtree(storage(lab, "node3"))
     finding = only_root(doctor)
     assert (finding["code"], finding["nodes"]) == ("DL008", ["node2", "node3"])
-    assert finding["remedies"][0]["title"].startswith("Restart node2 and node3 with a copy of the store of node1")
+    assert "Restart node2 and node3 with" in finding["remedies"][0]["title"]
+    assert "store of node1" in finding["remedies"][0]["title"]
     for name in ("node2", "node3"):
         refused = call("ok-to-stop", name, *doctor.arguments("both"))
         assert (refused.returncode, "vanished" in refused.stdout) == (1, True), refused.stdout

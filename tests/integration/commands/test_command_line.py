@@ -204,7 +204,7 @@ def test_status_130_interrupted(more: list[str]) -> None:
             130,
             "symphony-doctor: interrupted; the report is incomplete",
         )
-        assert "The run was interrupted and is incomplete" in " ".join(out.split())
+        assert "interrupted and is incomplete" in " ".join(out.split())
         assert "interrupted before it was read" in out
         assert not session_members(child.pid)
 

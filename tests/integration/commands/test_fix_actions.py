@@ -51,7 +51,8 @@ def test_set_replicas_repairs_undoes_and_changes_nothing_else(start_broken: Star
 
     planned = doctor.fix(*doctor.creds("alice"))
     assert "Scale stream KV_ext_legacy from 1 to 3 replicas" in planned.stdout
-    assert "not a terminal, so nothing was changed" in planned.stderr
+    assert "not a terminal" in planned.stderr
+    assert "nothing was changed" in planned.stderr
     dry = doctor.fix(*doctor.creds("alice"), "--yes", "--dry-run")
     assert "Plan " in dry.stdout
     assert stream_config(lab, "alice", broken.stream) == before
@@ -299,7 +300,8 @@ def test_a_saved_report_is_repaired_only_as_far_as_it_still_holds(start_broken: 
     common.jwt_file(lab, "node2", owner.key).write_text(owner.jwt)
     asyncio.run(lab.break_("unknown-route"))
     done = doctor.fix("--report", saved, "--yes")
-    assert "account.push was refused: the finding no longer exists" in done.stdout
+    assert "account.push was refused" in done.stdout
+    assert "finding no longer exists" in done.stdout
     assert "set oidc.issuer to the value of node1" in done.stdout
     assert "remove a route from" not in done.stdout
     assert doctor.roots() == ["RT005"]

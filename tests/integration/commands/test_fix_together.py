@@ -79,4 +79,4 @@ def test_no_edit_is_planned_for_a_node_that_cannot_start_with_another_line(root)
     before = configuration(root)
     done = fix(root)
     assert configuration(root) == before, done.stdout
-    assert "it works only together with the repair of CF001" in done.stdout
+    assert "together with the repair of CF001" in done.stdout

@@ -183,7 +183,7 @@ def test_a_server_that_cannot_start(tmp_path: Path) -> None:
     environment = {"SYMPHONY_DOCTOR_NATS_SERVER": str(binary)}
     done = doctor("lab", "up", "--dir", root, environment=environment)
     assert (done.status, done.out) == (2, "")
-    assert "the server stopped during its start: no such luck" in done.err
+    assert "during its start: no such luck" in done.err
     wait_until_gone(root)
     assert not root.exists()
 

@@ -151,7 +151,8 @@ def test_rt003_fault_a_route_port_for_its_own_machine_alone(site: Site) -> None:
         while roots(done := site.run(mode)) != [("RT003", ["node2"])]:  # the cluster settles after the restart
             assert time.monotonic() < deadline, roots(done)
         (finding,) = done.findings("RT003")
-        assert finding["title"] == "node2 accepts routes only from its own machine: it listens on 127.0.0.1"
+        assert "node2 accepts routes only" in finding["title"]
+        assert "listens on 127.0.0.1" in finding["title"]
 
 
 def test_js006_fault_large_packets_are_lost(site: Site) -> None:

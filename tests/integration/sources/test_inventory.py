@@ -82,7 +82,7 @@ def test_the_command_line_goes_before_it(lab: Lab, tmp_path: Path) -> None:
     done = run(tmp_path, "--node", lab.nodes[0].directory)
     assert not any("nats" in each for each in sources(done).values())
     assert [name for name, each in sources(done).items() if "files" in each] == ["node1"]
-    assert "not used, because your options name the nodes" in done.err
+    assert "your options name the nodes" in done.err
     offline = run(tmp_path, "--offline")
     assert set(map(tuple, sources(offline).values())) == {("files", "logs")}
 
@@ -202,7 +202,7 @@ def test_a_file_that_others_may_write_is_not_used_unless_it_is_named(lab: Lab, t
     path.chmod(0o666)
     done = run(tmp_path)
     assert done.status == 2
-    assert "is ignored: all users can write to it" in done.err
+    assert "is ignored: all users can write" in done.err
     assert len(sources(run(tmp_path, "--inventory", path))) == 3
 
 

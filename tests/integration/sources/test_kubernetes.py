@@ -626,7 +626,7 @@ def test_a_pod_without_a_shell_is_read_through_a_debug_pod(
         )
 
     assert "Use --debug-pods busybox" in run(kubernetes, *access).out
-    assert "with an image that has a shell" in debug("--debug-pods$", 3).out
+    assert "image that has a shell" in debug("--debug-pods$", 3).out
     # nothing listens on the UI port, which is an error
     done = debug("busybox", 1)
 

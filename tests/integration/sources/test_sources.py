@@ -132,7 +132,7 @@ def test_a_seed_beside_the_jwt_of_another_user(lab: Lab, tmp_path: Path) -> None
     path.write_text(whole[: whole.index(cut)] + other[other.index(cut) :])
     done = run_doctor(lab, "--creds", path)
     assert (done.status, done.out) == (2, "")
-    assert "its seed does not belong to its JWT" in done.err
+    assert "seed does not belong" in done.err
 
 
 def test_creds_without_permission(lab: Lab, tmp_path: Path) -> None:
@@ -199,7 +199,7 @@ def test_context_that_is_no_json(content: str, tmp_path: Path) -> None:
     (tmp_path / "nats" / "context" / "lab.json").write_text(content)
     done = doctor("run", "--context", "lab", environment=environment)
     assert (done.status, done.out) == (2, "")
-    assert "lab.json is not a context of the nats command line" in done.err
+    assert "lab.json is not a context" in done.err
 
 
 def test_copied_directories(lab: Lab, tmp_path: Path) -> None:

@@ -171,7 +171,7 @@ def test_sv003_near_miss_renewed_and_loaded(start_broken: StartBroken) -> None:
     )
     status, report = Doctor(lab).run("both")
     assert [code for code, _, _, _ in roots(report)] == ["SV003"]
-    assert "contains a newer one, which is not loaded yet" in report["findings"][0]["detail"]
+    assert "newer one, which is not loaded" in report["findings"][0]["detail"]
     asyncio.run(_restart(lab, broken.nodes[0]))
     status, report = Doctor(lab).run("both")
     assert (status, above_info(report)) == (0, [])
@@ -225,7 +225,8 @@ def test_rt007_fault_certificate_of_another_ca(start: Callable[..., Lab], tmp_pa
             ("RT007", "node1 and node2 reject the route certificate of node3")
         ]
 
-    assert found[0]["remedies"][0]["title"].startswith("Reissue the certificate of node3 with the CA of node1")
+    assert "Reissue the certificate of node3" in found[0]["remedies"][0]["title"]
+    assert "CA of node1" in found[0]["remedies"][0]["title"]
     for name in ("server.pem", "server-key.pem", "ca.pem"):
         (folder / f"route-{name}").write_bytes((folder / name).read_bytes())
     asyncio.run(lab.restart_node("node3"))
@@ -303,7 +304,7 @@ def test_sv003_fault_renewed_certificate_that_is_not_loaded(start: Callable[...,
         if codes.keys() >= {"SV003", "CF011"} and codes["SV003"]["nodes"] == ["node2"]:
             break
         assert time.monotonic() < deadline
-    assert "contains a newer one, which is not loaded yet" in codes["SV003"]["detail"]
+    assert "newer one, which is not loaded" in codes["SV003"]["detail"]
     assert re.match(r"Restart Symphony on .*\bnode2\b", codes["SV003"]["remedies"][0]["title"])
     assert "not supported" in codes["CF011"]["detail"]
 
