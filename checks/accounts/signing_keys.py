@@ -62,6 +62,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     operators = yield from require(cluster, lambda node: node.operator)
     claims = yield from require(cluster, lambda node: node.account_claims)
+    # first the keys that only the operator JWT of some nodes lacks
     for key, (nodes_without_key, nodes_with_key) in partly_listed_keys(cluster).items():
         yield _partly_listed_finding(cluster, key, nodes_without_key, source_node=nodes_with_key[0])
 
@@ -70,6 +71,7 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     nodes_to_read = unread(cluster, Kind.ACCOUNT_FILES)
     if not nodes_to_read and not are_streams_known:
         nodes_to_read = unread(cluster, Kind.STORE)
+    # then the keys that no node lists
     for key, accounts in retired_keys(cluster).items():
         if nodes_to_read:
             remedy = find_out(cluster, nodes_to_read, "whether these accounts need new JWTs")
@@ -93,7 +95,11 @@ def _retired_key_evidence(
     claims: Mapping[str, Seen[tuple[Account, ...]]],
     operators: Mapping[str, Seen[OperatorIdentity]],
 ) -> Iterator[EvidenceEntry]:
-    """Yield for each node how many of the ``accounts`` that a retired key has signed it has, if any."""
+    """Yield an entry for each node that has any of the ``accounts``, which the retired ``key`` has signed.
+
+    A key is retired if the operator JWT does not list it. ``claims`` has the accounts of each node, and ``operators``
+    its operator JWT.
+    """
     for node, node_claims in sorted(claims.items()):
         affected = {account.key for account in node_claims.value}.intersection(accounts)
         if not affected:
@@ -117,8 +123,8 @@ def _reissue_and_restart(cluster: Cluster, accounts: tuple[str, ...]) -> Remedy:
         "Reissue the accounts' JWTs with a listed key, save each as KEY.jwt, and push them to all servers",
         tuple(commands),
         Risk.DISRUPTIVE,
-        "account.reissue",
-        (("accounts", ",".join(accounts)),),
+        action="account.reissue",
+        parameters=(("accounts", ",".join(accounts)),),
         is_choice=True,
         condition="the key was removed on purpose",
         follow_ups=("Restart one node at a time",),

@@ -63,11 +63,12 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
     Verify: `symphony-doctor backup inspect` shows the time of the newest backup.
     """
     backups = cluster.backups.get()
+    # the newest complete backup of this cluster; unusable ones are damaged or not complete
     newest = cluster.newest_backup
     newer_unusable = [backup for backup in backups.unusable if newest is None or backup.started_at > newest.started_at]
     title = _describe_fault(cluster, backups, newest, newer_unusable, most_hours)
     if not title:
-        return
+        return  # the backups have no fault
 
     expected = f"a complete backup within {most_hours:g} hours"
     if newest is not None:

@@ -179,16 +179,19 @@ def _is_ongoing(log: Log, event: LogEvent, log_end: float | None, lasts_seconds:
     do routes that opened after its last line and are still open.
     """
     if log.stopped or event.count < FEWEST:
-        return False
+        return False  # an orderly stop, or so few lines that they may be a coincidence
     has_reconnected = event.routes_since >= _RECONNECTED_ROUTES
     if event.first_at is None or event.last_at is None or log_end is None:
+        # in a log without times, only the number of lines can show that it continues
         return event.count >= REPEATED and not has_reconnected
     silence = log_end - event.last_at
-    # a route that was opened can still be refused, but its address does respond
+    # a new route can still be refused a moment later, so it counts only after some silence. But it disproves at once
+    # that the address is unreachable
     has_settled = silence >= _SETTLED_SECONDS or event.about == UNREACHABLE
     if has_reconnected and has_settled:
         return False
     lasted = event.last_at - event.first_at
+    # a complaint that floods the log has begun before the part that was read
     has_lasted = lasted >= lasts_seconds or _fills_the_tail(log, event)
     usual_interval = lasted / (event.count - 1)
     max_silence = min(silent_seconds, max(_MIN_SILENCE_SECONDS, _MISSED_INTERVALS * usual_interval))

@@ -60,13 +60,15 @@ def read_first(cluster: Cluster, kind: Kind, question: str, among: Collection[st
 def if_outvoted(
     cluster: Cluster, kind: Kind, differing_nodes: Collection[str], *remedies: Remedy
 ) -> tuple[Remedy, ...]:
-    """Return ``remedies``, which change ``differing_nodes``, if a majority of the nodes is known to disagree with them.
+    """Return ``remedies``, which change ``differing_nodes``, unless unread nodes could show that those nodes are right.
 
-    If unread nodes could still show that the differing nodes are right, return the remedy that reads them instead.
+    In that case, return the remedy that reads the unread nodes. That is so if the nodes that are known to agree with
+    each other are not a majority. A node is unread if its evidence of this ``kind`` is missing.
     """
     unread_nodes = unread(cluster, kind)
     if not unread_nodes and cluster.size - len(differing_nodes) < cluster.majority:
-        # without a majority, the data decides, so the stores must be readable
+        # all nodes were read, and still no value has a majority. The data then decides, so a node counts as unread if
+        # access to its store or its account files is denied
         gaps = gaps_of(cluster, Kind.STORE, Kind.ACCOUNT_FILES)
         unread_nodes = tuple(sorted({gap.node for gap in gaps if gap.node and gap.missing.state is State.DENIED}))
     agreeing_count = cluster.size - len({*differing_nodes, *unread_nodes})

@@ -30,11 +30,16 @@ def with_directions(
 
     The choice is offered only if an operator may have changed the value on purpose. Otherwise the finding is returned
     unchanged, with its remedy that reverts the value.
+
+    In ``difference``, ``odd`` are the nodes with an unusual value, ``model`` is a node with the usual one, and ``path``
+    is the key. ``settings`` has all settings of the ``file`` by node.
     """
     if difference.model is None or not difference.path:
         return finding  # there is no usual value to revert to, or no key to copy
     usual_nodes = sorted(difference.values.keys() - set(difference.odd))
+    # a missing or empty value, a key and the salt are never a choice
     candidates = [name for name in difference.odd if _may_be_chosen(cluster, name, difference.path, settings)]
+    # those that work, and whose file is newer than that of a node with the usual value
     changed_nodes = changed_on_purpose(cluster, file, candidates, usual_nodes)
     if not changed_nodes:
         return finding
@@ -42,6 +47,7 @@ def with_directions(
     changed_nodes_by_value = by_key((value_by_node[name], name) for name in changed_nodes)
     copy_remedies: list[Remedy] = []
     for new_value, sources in changed_nodes_by_value.items():
+        # empty if the value must not be copied, for example because it is specific to one host
         key = _key_to_spread(file, difference, settings[sources[0]], settings[difference.model])
         if key:
             targets = [name for name, value in value_by_node.items() if value != new_value]
@@ -63,6 +69,7 @@ def is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
         if setting.where in places_of_keys:
             return True
     group = setting.path[0].lower()
+    # the secrets in oidc, rbac and naming come from the OIDC provider, and are not part of the cluster's identity
     if group in _PROVIDER_GROUPS:
         return False
     is_store_key = setting.path == ("jetstream", "key")
@@ -78,6 +85,8 @@ def _key_to_spread(
 
     Return an empty string if it must not be copied: it is misspelt, it is specific to one host, or it would take a
     secret along.
+
+    ``changed_settings`` are those of the node with the changed value, and ``usual_settings`` those of another node.
     """
     changed_paths = {setting.path for setting in changed_settings}
     usual_paths = {setting.path for setting in usual_settings}
@@ -92,6 +101,7 @@ def _key_to_spread(
         return ""
     is_list_or_block = path != difference.path
     takes_secret_along = is_list_or_block and any(setting.secret for setting in copied_settings)
+    # the exception is a group such as oidc, whose secrets come from the provider and are not part of the identity
     if takes_secret_along and path[0].lower() not in _PROVIDER_GROUPS:
         return ""
     return ".".join(path)

@@ -54,6 +54,7 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
     # nodes share a finding if the key, the server's interpretation and the advice are the same
     same_pitfalls: dict[tuple[str, str, str], dict[str, ConfigPitfall]] = {}
     for node, config in sorted(configs.items()):
+        # a part of the file could not be resolved, and may hide a pitfall
         if config.value.unknown:
             yield Gap(node, config.value.unresolved)
         for pitfall in config.value.pitfalls:
@@ -83,7 +84,11 @@ def _pitfall_finding(pitfall_by_node: dict[str, ConfigPitfall]) -> Finding:
 
 
 def _misspelled_everywhere(cluster: Cluster) -> Iterator[Finding]:
-    """Report the keys of symphony.config that all files misspell. CF008 reports those in which files differ."""
+    """Report the keys of symphony.config that are misspelled in the files of all nodes.
+
+    Report nothing unless every node's file was read. A key that only some files misspell is a difference between the
+    nodes, which another check (CF008) reports.
+    """
     configs, _ = known(cluster, lambda node: node.symphony_config)
     if not configs or len(configs) != cluster.size:
         return

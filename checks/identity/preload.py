@@ -48,10 +48,12 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run` with all nodes' directories.
     """
     preloads = yield from require(cluster, lambda node: node.preload)
+    # groups of nodes with equal preloads, the largest first
     node_groups = groups(preloads, _comparison_key)
     if len(node_groups) <= 1:
         return  # all nodes agree
 
+    # the nodes outside the largest group are to copy from its first node; in a tie, all differ and there is no source
     differing_nodes = differing(node_groups)
     source_node = model_of(node_groups)
     change = f"copy resolver_preload from {source_node or 'the node with the newest JWTs'}"
@@ -63,6 +65,7 @@ def preload_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "resolver_preload"),
         nodes=differing_nodes,
         evidence=side_by_side(preloads, descriptions, usual(node_groups, descriptions)),
+        # if unread nodes could change the majority, the remedy is to read them first
         remedies=if_outvoted(cluster, Kind.PRELOAD, differing_nodes, copy_preload),
     )
 

@@ -53,9 +53,11 @@ class PoolInFile(Struct, frozen=True):
 def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list[Gap]]:
     """Return the pools of the load balancers that lead to one service of the nodes, and the gaps in that list.
 
-    If no pool leads there, that is a gap too: the files say nothing about that service. A place that leads to
-    something unknown is also a gap. But if the service has pools, and all are known to be in use, such a place is
-    taken to belong to another application.
+    If no pool leads there, that is a gap too: the files say nothing about that service. A place that leads to something
+    unknown is also a gap. But if the service has pools, and all are known to be in use, such a place is taken to belong
+    to another application.
+
+    A pool is a group of servers behind a load balancer. A gap is a reason why the list may be incomplete.
     """
     pools: list[PoolInFile] = []
     gaps: list[Gap] = []
@@ -65,9 +67,11 @@ def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list
             gaps.append(Gap(None, balancer.content))
             continue
         balancing = balancer.content.value
+        # the places in the file whose target could not be worked out
         unknown_targets += (Gap(None, missing) for missing in balancing.undecided)
         for pool in balancing.pools:
             if isinstance(pool.service, Missing):
+                # an absent service means that the pool is known to belong to another application
                 if not pool.service.is_absence:
                     unknown_targets.append(Gap(None, pool.service))
             elif pool.service.value is service and is_used(pool, balancing):
@@ -146,6 +150,7 @@ def change(placed: PoolInFile, where: str, what: str) -> Remedy:
         "HAProxy": ("haproxy", "-c", "-f", config_path),
         "Caddy": ("caddy", "validate", "--adapter", "caddyfile", "--config", config_path),
     }
+    # the change names no key, only the line at which to open the file. SOURCE stands for the load balancer's host
     edit = Edit((file,), SettingChange("", line=int(line) if line.isdecimal() else 0), node=SOURCE)
     if placed.program == LABELS:
         recreate = "Run `docker compose up -d --no-deps SERVICE` for one node at a time, while all others are healthy"
@@ -155,6 +160,7 @@ def change(placed: PoolInFile, where: str, what: str) -> Remedy:
     if test_command is None:
         # Traefik loads a dynamic configuration as soon as it is written
         return Remedy(f"Edit {where} on the load balancer: {what}", (edit,), Risk.SAFE)
+    # joined to the test on one line, so that a file that fails the test is not loaded
     reload = Run(("systemctl", "reload", placed.program.lower()), as_root=True, node=SOURCE, is_joined=True)
     return Remedy(
         f"Edit {where} on the load balancer: {what}",

@@ -169,6 +169,7 @@ def _find_refusal(refusal: str, bucket: str) -> tuple[str, AnyStep]:
         "stream limit": ("its account has as many streams as allowed", account),
         "storage limit": ("its account has reached its storage limit", account),
     }
+    # an empty explanation, and the command that shows the bucket's stream
     return refusals.get(refusal, ("", same_name))
 
 
@@ -271,7 +272,8 @@ def log_route_errors(
     all_complaints = yield from _require_complaints(cluster, LogKind.ROUTE, lasts_seconds, silent_seconds)
     by_reason: dict[str, list[Complaint]] = {}
     for complaint in all_complaints:
-        # all failed handshakes are one finding, whatever cause their lines state
+        # `about` is the reason in the log line. For a failed handshake it is "TLS" and a cause; all of those are one
+        # finding
         reason = TLS if complaint.event.about.startswith(TLS) else complaint.event.about
         by_reason.setdefault(reason, []).append(complaint)
     for reason, complaints in sorted(by_reason.items()):
@@ -284,17 +286,22 @@ def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Compla
     That is the cause of a failed TLS handshake, else that of a failed dial, else an entry in the table of known errors.
     """
     nodes = _nodes(complaints)
+    # the complaints that state this cause; without a cause, all complaints
     tls_cause, telling_complaints = handshake_cause(complaints) or (None, complaints)
+    # by cause, such as a closed port
     dial_remedies = _dial_remedies(cluster, complaints) if reason == UNREACHABLE else {}
     detail = _name_remote_peers(telling_complaints)
     remedies: list[Remedy] = []
     if reason == "account":
+        # the servers dial a route for an account that they cannot look up; a restart may end that
         remedies += _end_stale_dials(cluster, complaints)
     if tls_cause:
         cause = tls_cause.words
         remedies.append(tls_cause.remedy)
     elif dial_remedies:
+        # the causes are the keys; an empty one gives the general text
         cause = ", ".join(dial_remedies) or _REASONS[UNREACHABLE]
+        # if a node has moved to a new machine, correcting the routes to it comes first
         remedies += (*follow_moved_node(cluster), *dial_remedies.values())
     else:
         cause = _REASONS.get(reason, reason)
@@ -328,11 +335,13 @@ def _name_remote_peers(complaints: Iterable[Complaint]) -> str:
 
 
 def _end_stale_dials(cluster: Cluster, complaints: Sequence[Complaint]) -> Iterator[Remedy]:
-    """Yield the restart of servers that keep dialling a route for an account that no node pins to a route any more.
+    """Yield the restart of servers that keep dialling a dedicated route for an account that no longer has one.
 
-    A server that had another identity has announced the route of its system account. The others dial it among
+    An account has a route of its own (it is "pinned") if it is a node's system account, or in cluster.accounts. A node
+    that ran with another identity has announced such a route for its former system account. The others dial it among
     themselves, without a pause and without an end (route.go, processImplicitRoute).
     """
+    # the log lines are "Unable to lookup account KEY"
     matches = (_LOOKED_UP.search(complaint.event.text) for complaint in complaints)
     dialled_accounts = {match[1] for match in matches if match}
     pinned_accounts = []

@@ -70,6 +70,7 @@ def server_crashing(
         if node.name not in logs or cannot_start:
             continue
         for log in logs[node.name].value:
+            # here, a fatal line can only be that of a second process
             if finding := _judge_log(node, log, fatal, cluster.observed_at, most_restarts, recent_seconds):
                 yield finding
                 break
@@ -80,7 +81,11 @@ def _judge_log(
 ) -> Finding | None:
     """Return the finding for the recent interrupted starts or crashes in one log; ``None`` if they are few or over.
 
-    ``second_process_line`` is given if the server runs while a second process of the node fails to open its ports.
+    A start is interrupted if the server ended while it loaded its streams. A crash is a start that follows a run
+    without an orderly stop; ``most_restarts`` of them within ``recent_seconds`` are a finding.
+
+    ``second_process_line`` is given if the server runs while a second process of the node fails to open its ports. The
+    crashes in the log are then the failed starts of that process.
     """
     interrupted_starts = [time for time in log.interrupted if now - time <= recent_seconds]
     if len(interrupted_starts) >= _MIN_INTERRUPTED_STARTS and not node.is_up:
@@ -90,7 +95,8 @@ def _judge_log(
         return None  # in such a log, one start follows another without a shutdown
     has_second_process = second_process_line is not None
     if log.fatal is not None and not has_second_process:
-        return None  # the cause of that line is gone, and the next start shows whether another one is left
+        # the last run ended with a fatal line. Its cause is gone, and the next start shows whether another one is left
+        return None
     all_crashes = log.crashes if has_second_process else _without_failed_starts(log)
     crashes = [time for time in all_crashes if now - time <= recent_seconds]
     is_running = node.is_up and not has_second_process

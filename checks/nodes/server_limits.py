@@ -143,6 +143,7 @@ def _open_files_finding(cluster: Cluster, node: str, event: LogEvent) -> Finding
         ),
         Risk.DISRUPTIVE,
     )
+    # only a node in Kubernetes has a namespace
     if namespace_of(cluster, node):
         remedy = Remedy(f"{open_files_of_pod(node)}, and restart the pod", (), restarts_by_hand=(node,))
     return node_finding(
@@ -207,6 +208,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
         waits = seen.value
         node = cluster.node(name)
         has_blocked_threads = bool(waits.waiting)
+        # high pressure does not count while the server still loads its streams after a start
         has_high_pressure = waits.percent >= least_percent and node is not None and not node.loading
         if not has_blocked_threads and not has_high_pressure:
             continue
@@ -228,6 +230,7 @@ def disk_stalled(cluster: Cluster, *, least_percent: float = 30.0) -> Iterator[F
                 f"Check the disk of {name} for errors, a lost network volume or a used-up quota",
                 (Inspect(("journalctl", "-k", "-n", "50", "--no-pager", "--all"), as_root=True, node=name),),
             ),
+            # a few waiting threads may only be writing a large file; None keeps the default severity, an error
             severity=None if waits.waiting >= _MIN_STALLED_THREADS else Severity.WARNING,
         )
 
@@ -270,6 +273,7 @@ def server_stalled(
     Verify: the finding ends recent_seconds after the last stall.
     """
     logs = yield from require(cluster, lambda node: node.log)
+    # for each node, a complaint about slowness that its log repeats often and long enough
     slow_lines: dict[str, LogEvent] = {}
     for name, event in recent_events(cluster, logs, LogKind.STALLED, recent_seconds):
         is_ongoing = event.count >= least_stalls and event.lasted is not None and event.lasted >= least_seconds
@@ -278,6 +282,7 @@ def server_stalled(
         if is_ongoing and (is_about_whole_server or name not in slow_lines):
             slow_lines[name] = event
     for node in cluster.nodes:
+        # a server that hangs counts as down, but is in a stall right now
         if not node.is_down or node.running.get().hangs:
             yield from _judge_stalls(cluster, node, slow_lines.get(node.name), recent_seconds, throttled_percent)
 
@@ -291,15 +296,19 @@ def _judge_stalls(
     gets a milder finding. A late response in the only sample is a gap, because nothing confirms it.
     """
     stall_times, has_long_stall = logged_stalls(cluster, node, recent_seconds)
+    # the seconds by which it responded later than the others in each sample; 0 if it was not late
     first_delay, second_delay = delays(cluster, node)
     signs = [(slow_line.where, slow_line.text)] if slow_line else []
     signs += [("log", f"a stall until {time_words(time)}") for time in stall_times[-3:]]
     signs += [("INFO, ROUTEZ", f"a response after {delay:.1f} s") for delay in (first_delay, second_delay) if delay]
+    # the caller passes a node that is down only if its server hangs
     hangs_now = node.is_down
     stall_count = len(stall_times) + (1 if hangs_now else 0)
     is_repeated = stall_count > 1 or bool(first_delay and second_delay)
+    # it was late once, there is no other sample, and nothing else shows a stall
     is_unconfirmed = bool(first_delay) and isinstance(cluster.earlier, Missing) and not has_long_stall and not hangs_now
     if slow_line or is_repeated:
+        # a log line about one slow request does not show that the whole server stops
         names_single_request = bool(slow_line and slow_line.about)
         yield _stalls_finding(node, signs, throttled_percent, is_whole=is_repeated or not names_single_request)
     elif is_unconfirmed:
@@ -398,5 +407,6 @@ def _stalls_finding(node: Node, signs: list[tuple[str, str]], throttled_percent:
             f"Find out whether {name} lacks processor time (cpu), or swaps or has a slow disk (io)",
             (Inspect(("grep", "avg", "/proc/pressure/cpu", "/proc/pressure/io"), is_inside=True, node=name),),
         )
+    # None keeps the default severity of the check, an error
     severity = None if is_whole else Severity.WARNING
     return node_finding(title=title, detail=detail, evidence=evidence, remedies=remedy, severity=severity)

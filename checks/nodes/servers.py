@@ -82,6 +82,7 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
     Verify: `nats server request jetstream-health` returns ok.
     """
     healths = yield from require(cluster, lambda node: node.health)
+    # a server that has just started may still elect leaders, so its problems are not a finding yet
     gaps_of_young_servers = {gap.node: gap for gap in electing(cluster, settling_seconds)}
     earlier_healths, _ = known(earlier_sample(cluster), lambda node: node.health)
     for node, seen in sorted(healths.items()):
@@ -93,12 +94,14 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
         if node not in gaps_of_young_servers:
             yield _unhealthy_finding(node, problems)
         elif not was_healthy:
+            # the check is skipped for it. If it was healthy in the earlier sample, nothing is reported at all
             yield gaps_of_young_servers[node]
 
 
 def _unhealthy_finding(node: str, problems: tuple[str, ...]) -> Finding:
     """Return the finding for the problems that a server reports. It is only information if the server just copies."""
-    # as after a scale-up; JS003 reports a replica that does not get nearer to its leader
+    # copying is normal, as after a scale-up. Another check (JS003) reports a replica that does not get nearer to its
+    # leader
     is_copying = all("catching up" in problem for problem in problems)
     # a server that did not load a stream at its start does not try again
     is_unloaded = any("stream not found" in problem or "group node missing" in problem for problem in problems)
@@ -115,6 +118,7 @@ def _unhealthy_finding(node: str, problems: tuple[str, ...]) -> Finding:
         evidence=(EvidenceEntry(node, "HEALTHZ", "ok", problem) for problem in problems[:10]),
         remedies=remedies,
         severity=Severity.INFO if is_copying else None,
+        # the key of nats.config whose value leads to this finding
         from_settings=("jetstream.max_file",) if "insufficient storage" in problems[0] else (),
     )
 
@@ -200,6 +204,7 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
     newest = max(versions.values(), key=release_order)
     older_nodes = tuple(sorted(node for node, version in versions.items() if version != newest))
+    wait_for_all_checks = Wait(codes="", minutes=5)
     yield node_finding(
         title=f"The servers run different versions: {listing(sorted(set(versions.values()), key=release_order))}",
         detail=f"{listing(older_nodes)} {verb(len(older_nodes), 'runs', 'run')} an older version than the other nodes.",
@@ -208,7 +213,7 @@ def version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
         evidence=side_by_side(seen_versions, versions, newest),
         remedies=Remedy(
             f"Upgrade {listing(older_nodes)} to {newest}, one node at a time, and wait for each to be healthy",
-            (LIST_SERVERS, Wait("", 5)),
+            (LIST_SERVERS, wait_for_all_checks),
             Risk.DISRUPTIVE,
             restarts_by_hand=older_nodes,
         ),
@@ -236,24 +241,20 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
     clocks = {
         node: Clock(seen.value.clock_offset, seen.value.round_trip / 2) for node, seen in sorted(readings.items())
     }
+    # the largest group of servers that agree is taken to be right. This machine is named only if all servers agree
     wrong_clocks, right_offset = odd_clocks(clocks, most_seconds)
     if not wrong_clocks:
         return
-    detail = "Each server checks JWTs and certificates by its own clock. With a wrong clock, it may refuse valid ones."
-    severity = None
-    if THIS_MACHINE not in wrong_clocks:
-        nodes = wrong_clocks
-        offsets = ", ".join(f"{node} is {_ahead(clocks[node].offset - right_offset, 'them')}" for node in nodes)
-        clocks_differ = verb(len(nodes), f"clock of {nodes[0]} differs", f"clocks of {listing(nodes)} differ")
-        title = f"The {clocks_differ} from the others: {offsets}"
-    elif len(clocks) == 1:
-        nodes = tuple(clocks)
-        title = f"The clock of {nodes[0]} is {_ahead(right_offset, 'that of this machine')}: one of the two is wrong"
-    else:
-        nodes = ()
+    nodes, title = _suspect_nodes_and_title(clocks, wrong_clocks, right_offset)
+    is_only_this_machine_wrong = not nodes
+    if is_only_this_machine_wrong:
         severity = Severity.INFO
-        title = f"The clock of this machine is {_ahead(-right_offset, 'those of all servers')}"
         detail = "The doctor checks expiry dates by the clock of this machine."
+    else:
+        severity = None  # the default of the check
+        detail = (
+            "Each server checks JWTs and certificates by its own clock. With a wrong clock, it may refuse valid ones."
+        )
     yield node_finding(
         title=title,
         detail=detail,
@@ -273,8 +274,30 @@ def clock_skew(cluster: Cluster, *, most_seconds: float = 1.0) -> Iterator[Findi
     )
 
 
+def _suspect_nodes_and_title(
+    clocks: dict[str, Clock], wrong_clocks: tuple[str, ...], right_offset: float
+) -> tuple[tuple[str, ...], str]:
+    """Return the nodes whose clocks may be wrong, and the title of the finding. No node means this machine's clock.
+
+    ``wrong_clocks`` are names of nodes, or ``THIS_MACHINE`` if all servers agree. All offsets are the seconds by which
+    a clock is ahead of this machine; ``right_offset`` is that of the servers that agree.
+    """
+    if THIS_MACHINE not in wrong_clocks:
+        nodes = wrong_clocks
+        offsets = ", ".join(f"{node} is {_ahead(clocks[node].offset - right_offset, 'them')}" for node in nodes)
+        clocks_differ = verb(len(nodes), f"clock of {nodes[0]} differs", f"clocks of {listing(nodes)} differ")
+        return nodes, f"The {clocks_differ} from the others: {offsets}"
+    if len(clocks) == 1:
+        # one server against this machine: no third clock can decide
+        nodes = tuple(clocks)
+        title = f"The clock of {nodes[0]} is {_ahead(right_offset, 'that of this machine')}: one of the two is wrong"
+        return nodes, title
+    return (), f"The clock of this machine is {_ahead(-right_offset, 'those of all servers')}"
+
+
 def _check_synchronisation(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """Return the remedy that inspects the time service of some nodes, or of the doctor's machine if none is named."""
+    # only a node in Kubernetes has a namespace
     namespace = namespace_of(cluster, names[0]) if names else ""
     if namespace:
         # a pod has the clock of its machine

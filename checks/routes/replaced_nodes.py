@@ -74,6 +74,7 @@ def _successors(cluster: Cluster, node: Node) -> list[str]:
     routes to each other but not to this node, and which have all replicas.
     """
     others = [other for other in cluster.nodes if other is not node]
+    # an odd number of at least three
     is_cluster_size = len(others) > 1 and len(others) % 2 == 1
     if not node.is_up or not is_cluster_size:
         return []
@@ -89,12 +90,17 @@ def _successors(cluster: Cluster, node: Node) -> list[str]:
             servers_with_replicas.update(replica.name for replica in stream.state.replicas)
     if not servers_with_replicas or node.peer_name in servers_with_replicas:
         return []
+    # the nodes that are missing in its own routes
     _, successors = wrong_routes(cluster, node)
     return successors
 
 
 def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
-    """Report refused logins on the route ports while all nodes are connected, so that they come from another host."""
+    """Report that the route ports keep refusing logins, which may come from a replaced machine.
+
+    This applies only if all nodes are known to be connected to each other. The refused logins must then come from a
+    host that is not a node.
+    """
     if not all(isinstance(node.routes, Seen) for node in cluster.nodes):
         return
     if not all(are_connected(*pair) for pair in combinations(cluster.nodes, 2)):
@@ -103,11 +109,13 @@ def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
     ongoing = ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=10, silent_seconds=10)
     refused = [complaint for complaint in ongoing if complaint.event.about == "authorization"]
     if refused:
+        # the peer is empty if the log line names no address
         machines = listing(sorted({complaint.event.peer for complaint in refused} - {""})) or "an unknown address"
         yield node_finding(
             title=f"A replaced node may be back: routes from {machines} are refused",
             detail="The password for routes keeps it out. Clients that still reach it would write to another cluster.",
             subject=Subject("cluster", "refused routes"),
             evidence=(complaint.entry("routes from nodes only") for complaint in refused),
+            # no commands, only an instruction: the machine is not a known node
             remedies=Remedy(_how_to_stop(cluster, None, machines), (), condition="that machine was replaced"),
         )

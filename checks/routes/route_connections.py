@@ -78,6 +78,7 @@ def _incomplete_pool_finding(cluster: Cluster, pair: tuple[RouteEnd, RouteEnd]) 
 
     A pinned account has a connection of its own, and all other accounts are spread over the pool.
     """
+    # the end that reports fewer connections
     route = min((end.route for end in pair), key=lambda reported: reported.connections)
     pinned_accounts, pool_size = expected_connections(cluster, pair)
     node, other = (end.node for end in pair)
@@ -144,6 +145,7 @@ def route_slow(
     Verify: `nats server report routes` shows short round trips.
     """
     yield from _gaps(cluster)
+    # by node and ID of the remote server. A pair is the two ends of one route, each as its server reports it
     earlier_trips: dict[tuple[str, str], float] = {}
     for pair in route_ends(earlier_sample(cluster)):
         earlier_trips |= {(end.node.name, end.route.remote_id): _round_trip(end.route) for end in pair}
@@ -172,6 +174,7 @@ def _is_measured_twice(
 
     ``earlier_trips`` are by node and ID of the remote server. An unchanged value is the same measurement.
     """
+    # the servers measure only with each ping, and the samples are too close for a new one
     if seconds_between(cluster) < timing.ROUTE_PING:
         return False
     for end in pair:
@@ -218,9 +221,10 @@ def _is_persistent(cluster: Cluster, end: RouteEnd, now: RouteConnection, min_by
     before = next((connection for connection in earlier_connections if connection.number == now.number), None)
     if before is None or before.pending_bytes < min_bytes:
         return False
+    # the server counts a payload as sent as soon as it is queued, and omits its subject and protocol
     queued_bytes = now.sent_bytes - before.sent_bytes + _MESSAGE_OVERHEAD * (now.sent_messages - before.sent_messages)
     drained_bytes = queued_bytes + before.pending_bytes - now.pending_bytes
-    # the time to send the backlog at the observed rate, without a division by zero
+    # pending_bytes / (drained_bytes / seconds) >= min_seconds, without a division by zero
     return now.pending_bytes * seconds_between(cluster) >= drained_bytes * min_seconds
 
 

@@ -52,6 +52,7 @@ def route_stale(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from _routes_to_former_addresses(cluster)
     evidence_by_address: dict[str, list[EvidenceEntry]] = {}
     for node in cluster.nodes:
+        # its routes that lead to no node, and the nodes that it has no route to
         stray_routes, nodes_without_route = wrong_routes(cluster, node)
         if nodes_without_route:
             continue  # a stray route may be meant for one of these nodes
@@ -78,7 +79,7 @@ def _stale_route_finding(cluster: Cluster, address: str, evidence: list[Evidence
         decision = f"Decide whether a node or a load balancer is still needed at {address}"
     else:
         detail = "Most nodes do not have this route, and no server of the cluster uses this address."
-        decision = ""
+        decision = ""  # the operator has nothing to decide
     removal = SettingChange("cluster.routes", "remove", address)
     return node_finding(
         title=f"{listing(nodes)} {verb(len(nodes), 'has', 'have')} a route to {address}, which is not a node",
@@ -94,6 +95,7 @@ def _stale_route_finding(cluster: Cluster, address: str, evidence: list[Evidence
 
 def _routes_to_former_addresses(cluster: Cluster) -> Iterator[Finding]:
     """Report routes to the former address of a node, together for all nodes that have them."""
+    # by the former address and the name of the node that has moved
     evidence_by_move: dict[tuple[str, str], list[EvidenceEntry]] = {}
     route_by_address: dict[str, ConfiguredRoute] = {}
     for node in cluster.nodes:
@@ -112,6 +114,7 @@ def _routes_to_former_addresses(cluster: Cluster) -> Iterator[Finding]:
             detail=f"{target} now listens on port {port}. If {target} restarts alone, the others will not reach it.",
             subject=Subject("route", address),
             evidence=entries,
+            # an exact correction if one is possible, else an instruction to edit the file
             remedies=correct_route(cluster, route_by_address[address], nodes)
             or edit(
                 "nats.config",

@@ -109,6 +109,7 @@ def route_tls(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         *_untrusted(cluster, uses_tls, nodes_of(incomplete)),
     ]
+    # the logs are only a fallback, for faults that the settings and certificates do not show
     yield from findings or _findings_from_logs(cluster)
 
 
@@ -125,6 +126,7 @@ def _fill_in_pod_certificates(
         target = cluster.node(route.targets[0]) if len(route.targets) == 1 else None
         certificate = route.certificate
         if target is not None and isinstance(certificate, Missing) and _is_container_with_one_certificate(target):
+            # a live entry is one that the port has presented, and not one from a file
             presented = (entry for entry in items_of(target.certificates) if entry.live and entry.port is Port.CLIENT)
             certificate = next((entry.certificate for entry in presented), certificate)
         routes.append(replace(route, certificate=certificate))
@@ -150,6 +152,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
         return
     cause, complaints = cause_and_complaints
     logging_nodes = {complaint.node for complaint in complaints}
+    # report only if a route of the nodes that log the failure is still not open
     if disconnected := nodes_apart(cluster, logging_nodes):
         peers = listing(sorted({complaint.event.peer for complaint in complaints}))
         yield node_finding(
@@ -158,6 +161,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
             subject=Subject("route", "TLS in the log"),
             nodes=disconnected,
             evidence=(complaint.entry("a TLS handshake that succeeds") for complaint in complaints),
+            # if the routes of some running nodes are unknown, they must be read before the cause can be repaired
             remedies=read_first(cluster, Kind.CONFIGURED_ROUTES, "which node must change") or cause.remedy,
         )
 
@@ -165,7 +169,8 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
 def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Finding]:
     """Report a cluster in which only some nodes use TLS for routes.
 
-    The finding is about the smaller group, or about all nodes in a tie. The first remedy always turns TLS on.
+    The finding names the smaller group as the nodes at fault, or all nodes in a tie. It also names a majority without
+    TLS, if some node has TLS on its routes through its client port. The first remedy always turns TLS on.
     """
     with_tls = tuple(sorted(node for node, seen in uses_tls.items() if seen.value))
     without_tls = tuple(sorted(node for node, seen in uses_tls.items() if not seen.value))
@@ -177,7 +182,8 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
         title = f"{listing(without_tls)} {do} not use TLS for routes, but the other nodes do"
     else:
         title = f"{listing(with_tls)} {verb(len(with_tls), 'uses', 'use')} TLS for routes, but the other nodes do not"
-    # If the client port's tls block encrypts the routes, the nodes without TLS must change even as the majority.
+    # Symphony uses the top-level tls block of the client port for routes too. If a node has its TLS from there, the
+    # nodes without TLS must change even as the majority
     has_tls_block = any(route_tls_key(node) == "tls" for node in cluster.nodes)
     nodes: list[str] = []
     if len(with_tls) <= len(without_tls):
@@ -207,9 +213,13 @@ def _enable_tls(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """Return the remedy that copies the tls block for routes from another node to the nodes ``names``.
 
     If their files have that block already, a restart is enough.
+
+    The model is the first other node with such a block. If none is known, the remedy reads the missing files first, or
+    else leaves the edit to the operator.
     """
     change = "set the tls blocks as on the other nodes"
     for model in cluster.nodes:
+        # the name of the block that gives its routes TLS; empty if it has none, or its file was not read
         key = route_tls_key(model)
         if model.name in names or not key:
             continue
@@ -228,6 +238,7 @@ def _wrong_host_in_file(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
 
     A certificate that a route port already presents has a finding of its own.
     """
+    # the certificates that were presented at the routes' addresses, each with the nodes that may be there
     in_use = {(route.targets, certificate.digest) for _, route, certificate in _routes_with_certificates(routes)}
     for name, misnamed in with_wrong_name(cluster).items():
         certificate = misnamed.files.content
@@ -251,6 +262,7 @@ def _untrusted(
     ``incomplete_nodes`` lack an intermediate certificate. They have their own finding, and are not compared.
     """
     configs, _ = known(cluster, lambda node: node.nats_config)
+    # for each node with TLS on its routes: its certificate, and the CA certificates that it accepts
     trusts: dict[str, RouteTrust] = {}
     for name, config in configs.items():
         if name in uses_tls and uses_tls[name].value and config.value.route_trust is not None:
@@ -291,6 +303,8 @@ def _untrusted_finding(cluster: Cluster, name: str, group: list[str], trusts: di
     return node_finding(
         title=title,
         detail=detail,
+        # the issuers of its certificate against the CAs that the model accepts, and the reverse. The first of the
+        # `signers` is the certificate itself
         evidence=(
             EvidenceEntry(
                 name, node_trust.certificate, _name_signers(model_trust.accepted), _name_signers(node_trust.signers[1:])
@@ -382,7 +396,11 @@ def _wrong_host(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
 
 
 def _wrong_host_finding(cluster: Cluster, address: str, dials: list[_RouteWithCertificate]) -> Finding:
-    """Return the finding for a certificate that is not valid for the host in ``address``, which some nodes dial."""
+    """Return the finding for a certificate that is not valid for the host in ``address``, which some nodes dial.
+
+    ``dials`` has the route to that address of each such node. The targets are the nodes that may be at the address. A
+    dialling node is isolated if it has no open route at all.
+    """
     host = host_of(address)
     targets = dials[0].route.targets
     owner = " or ".join(targets)
@@ -390,6 +408,7 @@ def _wrong_host_finding(cluster: Cluster, address: str, dials: list[_RouteWithCe
     dialling_nodes = tuple(sorted(dial.node for dial in dials))
     without_routes = (node.name for node in cluster.nodes if isinstance(node.routes, Seen) and not node.routes.value)
     isolated = [name for name in without_routes if name in dialling_nodes]
+    # the configuration of no target was read, so with several targets the right one must be found first
     are_targets_unread = all(
         isinstance(node.configured_routes, Missing) for node in cluster.nodes if node.name in targets
     )
@@ -433,9 +452,10 @@ def _reissue_for_host(nodes: tuple[str, ...], address: str) -> Remedy:
 
 
 def _route_port_certificates(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Certificate]]:
-    """Yield the node, the place and the certificate of each route port.
+    """Yield the node, the address or file, and the certificate of each route port.
 
-    No route of a node leads to its own port. So for an isolated node whose port was not seen, its file is the evidence.
+    A certificate is usually seen at the address in another node's route, because no route of a node leads to its own
+    port. For a running node without connections whose port has presented none, its certificate file is used instead.
     """
     for node in cluster.nodes:
         entries = [entry for entry in _certificates_for_routes(node) if entry.port is Port.ROUTE]
@@ -445,12 +465,14 @@ def _route_port_certificates(cluster: Cluster, routes: _Routes) -> Iterator[tupl
                 if isinstance(entry.certificate, Seen):
                     yield node.name, entry.where, entry.certificate.value
     for _, route, certificate in _routes_with_certificates(routes):
+        # only if it is certain which node is at that address
         if len(route.targets) == 1:
             yield route.targets[0], route.address, certificate
 
 
 def _out_of_time(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
     """Report each route certificate that has expired or is not valid yet, with all nodes that present it."""
+    # all three are by the digest of the certificate; a state is a text that says how its dates are wrong
     certificates: dict[str, Certificate] = {}
     places_by_digest: dict[str, dict[str, str]] = {}
     states: dict[str, str] = {}
@@ -500,6 +522,7 @@ def _lacks_usage(nodes: tuple[str, ...], places: dict[str, PortCertificate], rol
         effect = f"New routes from {nodes[0]} will fail, but the other nodes can connect to it."
     else:
         effect = f"{listing(nodes)} will refuse each other's new routes."
+    # no port presents such a certificate yet: they were all read from files
     if not any(entry.live for entry in places.values()):
         effect += " The next start loads the certificate."
     return node_finding(

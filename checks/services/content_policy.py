@@ -81,6 +81,7 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: reload the page. The console of the browser shows no violation of the content security policy.
     """
+    # a pool is a group of servers behind the load balancer; a forwarding is a rule that sends requests to one
     ui_pools, gaps = pools_of(cluster, Service.UI)
     websocket_pools, _ = pools_of(cluster, Service.WEBSOCKET)
     websockets = [forwarding for _, forwarding in forwardings(websocket_pools)]
@@ -94,7 +95,9 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         blocked_needs: list[tuple[ContentPolicy, _Need]] = []
         for policy in page.policies.value:
+            # a need is a source that the policy must allow: for scripts, the WebSocket or the login
             for need in _needs(cluster, policy, page, websockets):
+                # None: the files do not show whether the policy allows it
                 if need.is_met is None:
                     gaps.append(_undecided_gap(policy, need))
                 elif not need.is_met:
@@ -187,6 +190,7 @@ def _has_origin_of_page(cluster: Cluster, page: Forwarding, provider: Target) ->
     are_hosts_exact = bool(page_hosts) and not any("*" in host for host in page_hosts)
     if are_hosts_exact:
         return False
+    # the page may be served under any name, so the provider could be one of the load balancer's unknown targets
     for balancer in cluster.load_balancers.get():
         if isinstance(balancer.content, Seen):
             balancing = balancer.content.value
@@ -201,7 +205,11 @@ def _undecided_gap(policy: ContentPolicy, need: _Need) -> Gap:
 
 
 def _blocked_finding(pool: PoolInFile, page: Forwarding, blocked: list[tuple[ContentPolicy, _Need]]) -> Finding:
-    """Return the finding for the needs that the policies of a page block, with one instruction for each directive."""
+    """Return the finding for the needs that the policies of a page block, with one instruction for each directive.
+
+    A need is a source that a feature requires. Its ``scope`` is the directive that should list the source, such as
+    script-src. Its ``directive`` is the one that applies now, which is default-src if the policy lacks the other.
+    """
     features = list(dict.fromkeys(need.feature for _, need in blocked))
     sources_by_directive = by_key(
         ((policy.where, need.scope, need.directive.scope), need.source) for policy, need in blocked

@@ -49,10 +49,12 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows a memory limit for every server.
     """
+    # `require_staying` skips the nodes whose pod is terminating
     configs = yield from require_staying(
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem")
     )
     running = yield from require_staying(cluster, lambda node: node.jetstream)
+    # the jetstream block of each nats.config that enables JetStream
     blocks = {
         node: seen.value.jetstream
         for node, seen in configs.items()
@@ -66,6 +68,7 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not places:
         return
     nodes = sorted(places)
+    # only running servers still have the limit 0, and their files are known not to have it
     are_files_corrected = not zero_in_file and all(node in blocks for node in nodes)
     if are_files_corrected:
         remedy = restart(nodes, "nats.config has a limit now, which the server reads at its start")
@@ -73,6 +76,7 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
         limits = [block.max_memory or 0 for block in blocks.values()] + [
             seen.value.max_memory for seen in running.values()
         ]
+        # the largest limit of any node, or else a suggested one
         size = size_setting(max(0, *limits) or _SUGGESTED_BYTES)
         change = f"set max_mem, or max_memory_store, in the jetstream block to {size}"
         remedy = edit("nats.config", nodes, change, setting=SettingChange("jetstream.max_mem", "set", size))

@@ -64,6 +64,7 @@ def new_replica_not_compared(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from gaps_of(cluster, Kind.STORE)
     for node in cluster.nodes:
+        # the interest streams that it has copied into a new store, or else the streams whose blocks have gaps
         streams = uncompared_replicas(cluster, node)
         if not streams:
             continue

@@ -130,6 +130,7 @@ def _store_failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[Evid
         is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT_SECONDS
         if is_recent or not is_healthy:
             entry = EvidenceEntry(node.name, event.where, "a usable store", event.text)
+            # the `about` of such an event is the reason
             failures.setdefault(FatalReason(event.about), []).append(entry)
     return failures
 
@@ -148,6 +149,7 @@ def _store_failure_finding(node: Node, reason: FatalReason, errors: list[Evidenc
             evidence=errors[:_MAX_EVIDENCE],
             remedies=restart((node.name,), "the server then uses its store again"),
         )
+    # the same repair as if this error had kept the server from starting
     task, commands = preparation(node, FatalLine(reason, last_error.actual, last_error.where, None))
     return node_finding(
         title=f"{node.name} cannot use its JetStream store: {_REASON_TEXTS[reason]}",
@@ -182,6 +184,7 @@ def _unsupported_streams(cluster: Cluster, node: Node) -> dict[StreamKey, Eviden
         if state is None or state.api_level <= server_level:
             continue
         key = StreamKey(stream.account, stream.name)
+        # the stream needs a higher API level than this server has, which matters only if it should have a replica
         is_assigned = any(replica.name == node.server_name.value for replica in state.replicas)
         if is_assigned and key not in served and key not in unsupported:
             expected = f"API level {state.api_level}, which {stream.name} needs"
@@ -198,12 +201,13 @@ def _too_old_finding(cluster: Cluster, node: Node, streams: dict[StreamKey, Evid
     upgrade = f"Upgrade {node.name} to the version of the other nodes"
     if newest_version:
         upgrade += f", {newest_version}"
+    wait_for_all_checks = Wait(codes="", minutes=5)
     return node_finding(
         title=f"NATS{version} on {node.name} is too old for {names}",
         detail=f"{names} {verb(len(streams), 'uses a feature', 'use features')} of a newer version. "
         f"{node.name} has no replica until it is upgraded.",
         evidence=tuple(streams.values())[:_MAX_EVIDENCE],
-        remedies=Remedy(upgrade, (LIST_SERVERS, Wait("", 5)), Risk.DISRUPTIVE, restarts_by_hand=(node.name,)),
+        remedies=Remedy(upgrade, (LIST_SERVERS, wait_for_all_checks), Risk.DISRUPTIVE, restarts_by_hand=(node.name,)),
     )
 
 
@@ -249,6 +253,7 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         already_reported.update(names)
 
         path = _shared_path(stores[node.name].value)
+        # all but the owner of the store
         leaving_nodes = _nodes_that_must_leave(cluster, sharing_nodes, path)
         running = [leaving.name for leaving in leaving_nodes if not leaving.is_down]
         if running:
@@ -269,9 +274,12 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _nodes_that_must_leave(cluster: Cluster, sharing: list[Node], path: str) -> list[Node]:
-    """Return the nodes that must leave a shared store. Its owner stays, or another server would delete its streams.
+    """Return those of the nodes ``sharing`` the store at ``path`` that must leave it: all but its owner.
 
-    The first sign that tells the nodes apart decides. Without any, the first node counts as the owner.
+    The owner must stay, or another server would delete its streams. Nodes with a faulty systemd unit leave in any case.
+    Otherwise the first of three signs decides that is true of some nodes but not of all: the store is outside the
+    node's directory, the node reaches it through a link, or the node is down. Without any, the first node counts as the
+    owner.
     """
     with_wrong_unit = [node for node in sharing if unit_obstacle(cluster, node)]
     if with_wrong_unit:
@@ -336,7 +344,8 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     places: dict[str, tuple[str, str]] = {}
     for name, seen in stores.items():
         store = seen.value
-        # a server that lost its disk while it ran has stored nothing on another one: DL008 reports it
+        # `unmounted` is a directory of /etc/fstab around the store, with nothing mounted on it. A server that lost its
+        # disk while it ran has stored nothing on another one: DL008 reports it
         if store.unmounted and not has_vanished_store(node_of(cluster, name)):
             places[name] = (store.unmounted, store.path)
     if not places:
@@ -345,6 +354,7 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     names = sorted(places)
     mount_by_node = {name: stores[name].value.unmounted for name in names}
     mounts = dict.fromkeys(mount_by_node.values())
+    # if the stores of some running nodes were not read, that comes before any mount
     read_other_stores = read_first(cluster, Kind.STORE, "which disks have the newest data")
     yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores its', 'store their')} data on the wrong disk: "
@@ -356,6 +366,7 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
             for name, mount in mount_by_node.items()
         ),
         remedies=read_other_stores or mount_volume(cluster, places),
+        # None keeps the default severity of the check
         severity=Severity.CRITICAL if len(names) >= cluster.majority else None,
     )
 
@@ -385,6 +396,7 @@ def store_mount_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `findmnt --fstab --target DIRECTORY` names the disk.
     """
     stores = yield from require(cluster, lambda node: node.store)
+    # `not_at_boot` is the mount point of the store's disk if nothing mounts it at boot, and otherwise empty
     mount_by_node = {name: seen.value.not_at_boot for name, seen in sorted(stores.items()) if seen.value.not_at_boot}
     if not mount_by_node:
         return
@@ -452,6 +464,7 @@ def store_temporary(cluster: Cluster) -> Iterator[Finding | Gap]:
         return
 
     names = sorted(stores)
+    # a server that started before store_dir was removed from nats.config may still use its former, permanent store
     is_change_pending = any(_may_use_former_store(cluster, node_of(cluster, name), stores[name].path) for name in names)
     if is_change_pending:
         action = "will store"
@@ -495,6 +508,7 @@ def _temporary_store(node: Node, report: Seen[JetStream] | None) -> _TemporarySt
 def _move_to_permanent_directory(cluster: Cluster, stores: dict[str, _TemporaryStore]) -> Remedy:
     """Return the remedy that moves temporary stores, given by node. If a path is unknown, it must be found first."""
     names = sorted(stores)
+    # without store_dir and a report of the server, the path is only this description
     with_unknown_path = [name for name in names if stores[name].path == _SYSTEM_TEMPORARY]
     if with_unknown_path:
         return Remedy(
@@ -509,6 +523,7 @@ def _move_to_permanent_directory(cluster: Cluster, stores: dict[str, _TemporaryS
     for name in names:
         destination = f"{_permanent_store_dir(node_of(cluster, name))}/jetstream"
         moves.append((name, stores[name].path, destination))
+    # `is_set`: the remedy also sets store_dir in nats.config
     return move_store(moves, is_set=True)
 
 

@@ -102,6 +102,7 @@ def config_split(cluster: Cluster) -> Iterator[Finding | Gap]:
                 settings_by_node[node] = _comparable_settings(directory.config)
                 paths[node] = f"{directory.path(directories_by_node[node].where)}/meta.inf"
 
+        # the settings of the leader, or else those of most files; `source` is empty if the files are tied
         reference = _reference_settings(stream, settings_by_node)
         differing = {node: settings for node, settings in settings_by_node.items() if settings != reference.settings}
         if not differing:
@@ -174,7 +175,11 @@ def _streams_with_unequal_configs(directories_by_node: _Directories, streams: di
 
 
 def _damaged_file_finding(cluster: Cluster, node: str, path: str, directory: StreamDirectory) -> Finding:
-    """Return the finding that a stream's meta.inf is damaged on a node, with the remedy that rewrites the file."""
+    """Return the finding that a stream's meta.inf is damaged on a node, with the remedy that rewrites the file.
+
+    A restart copies the stream from its leader again. If the running server has the only replica, the remedy instead
+    reapplies the stream's configuration (``resubmit``).
+    """
     remedy = restart((node,), "if the other nodes are up, it copies the stream from its leader and rewrites the file")
     stream = cluster.stream(directory.account, directory.name)
     if stream is not None and stream.config.num_replicas == 1 and node in stream.listed_by:
@@ -207,12 +212,17 @@ class _Reference(NamedTuple):
 
 
 def _reference_settings(stream: Stream, settings_by_node: dict[str, _Settings]) -> _Reference:
-    """Return the settings that count for a stream: those of its leader, or else those that most files have."""
+    """Return the settings that count for a stream: those of its leader, or else those that most files have.
+
+    The second value says where they are from. It is empty in a tie between the files, in which none is known to be
+    right.
+    """
     if stream.state is not None and stream.by_leader:
         return _Reference(_comparable_settings(stream.state.config), f"JSZ of {stream.state.leader}")
     if not settings_by_node:
         return _Reference({}, "no node")
     all_settings = list(settings_by_node.values())
+    # for each node, the number of nodes with the same settings
     equal_files = {node: all_settings.count(settings) for node, settings in settings_by_node.items()}
     majority_node = max(equal_files, key=lambda node: equal_files[node])
     majority_settings = settings_by_node[majority_node]
@@ -230,6 +240,9 @@ def _split_finding(
     """Return the finding that the meta.inf of a stream differs on some nodes. ``suspects`` has their settings.
 
     If the reference has no source, no version is known to be right, and the finding only lists the differences.
+
+    The ``reference`` has the settings to compare with, and as its source the leader or the file that they are from.
+    ``paths`` has the path of meta.inf by node.
     """
     nodes = sorted(suspects)
     keys_by_node = {node: _differing_keys(suspects[node], reference.settings) for node in nodes}
@@ -324,6 +337,8 @@ def _too_many_replicas_finding(cluster: Cluster, stream: Stream, max_replicas: i
     """Return the finding that a stream has more than ``max_replicas``.
 
     With two nodes, scaling down would leave a single copy, so the remedy is to add a node instead.
+
+    ``preflight`` says whether the limits of the account allow the lower number of replicas.
     """
     replicas = stream.config.num_replicas
     if replicas > cluster.size:
@@ -334,6 +349,7 @@ def _too_many_replicas_finding(cluster: Cluster, stream: Stream, max_replicas: i
         detail = "More nodes than necessary must confirm every write."
     nodes = sorted(stream.listed_by or stream.directories)
     first_node = nodes[0] if nodes else ""
+    # the configuration is from the server's monitoring endpoint, or else from the file in the store
     where = "JSZ" if stream.state is not None else "meta.inf"
     # too many replicas lose nothing, so it is for the operator to decide whether to give some up
     remedies = _ADD_NODE if cluster.size == _TWO_NODES else fewer_replicas(cluster, stream, preflight)

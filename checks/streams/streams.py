@@ -117,7 +117,7 @@ def replicas_too_low(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         if can_replicate(stream.config):
             scalable.append(stream)
-        else:
+        else:  # persist_mode async allows only one replica
             yield _async_stream_finding(cluster, stream)
 
     # one preflight for all streams, because their new replicas share the free space
@@ -161,7 +161,9 @@ def _too_few_replicas_finding(
 ) -> Finding:
     """Return the finding on a stream with too few replicas: what is at risk, and the remedy that scales it.
 
-    The remedy waits for the nodes that it needs, and for the repair of any finding that must come first.
+    The remedy waits for the nodes that it needs, and for the repair of any finding that must come first. ``preflight``
+    says whether the new replicas fit. The claims repeat the risk for programs: writes fail, or a node has the only
+    copy.
     """
     replicas = stream.config.num_replicas
     wanted = context.wanted_replicas
@@ -183,10 +185,12 @@ def _too_few_replicas_finding(
     if _key(stream) in context.recreated_streams:
         # with more replicas, no evidence of the loss is left, so the operator must choose that
         detail = f"{stream.name} lost its only replica, and came back empty. More replicas would hide that."
+        # with more replicas, no evidence of the loss is left, so the operator must choose that, after the finding on
+        # the loss (DL010)
         scale = replace(scale, after=("DL010",), is_choice=True)
         claims = ()
     if _key(stream) in context.streams_of_former_cluster:
-        # the servers would refuse the commands until the cluster has its former name
+        # no commands: the servers would refuse them until the renamed cluster (JS041) has its former name
         scale = Remedy(scale.title, (), after=(*scale.after, "JS041"))
 
     return node_finding(
@@ -300,8 +304,10 @@ def stream_directory_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.STREAM_DIRECTORIES, Kind.STREAMS)
     led_without_files = _count_led_without_files(cluster)
     all_missing = tuple(_missing_directories(cluster))
+    # if only one node lacks files, this one remedy can repair all its streams; otherwise it is None
     rebuild_node = _rebuild_only_affected_node(cluster, all_missing)
     for missing in all_missing:
+        # the number of streams that the lacking nodes lead without their files: a restart of such a leader is risky
         led_count = sum(led_without_files[node] for node in missing.lacking_nodes)
         remedies = _missing_files_remedies(cluster, missing, led_count, rebuild_node)
         yield _missing_files_finding(cluster, missing, remedies)
@@ -317,22 +323,27 @@ class _MissingFiles(NamedTuple):
 
 
 def _missing_directories(cluster: Cluster) -> Iterator[_MissingFiles]:
-    """Yield each stream on disk whose directory is missing in a store that was read and should have it.
+    """Yield each file-based stream whose directory is missing on a node that should have a replica.
 
-    A stream that is so new that a node may not have created its directory yet does not count.
+    Only a store that was read, or is known not to exist, can show that. A stream that is so new that a node may not
+    have created its directory yet does not count.
     """
     stores = {node.name: node.stream_directories for node in cluster.nodes}
     read_nodes = {name for name, store in stores.items() if isinstance(store, Seen) or is_absent(store)}
-    # a pod is read as its own user, so the directory of another user can hide the files: see JS037
+    # the doctor reads a pod as the pod's user, so files that another user owns (JS037) can be hidden rather than
+    # missing
     read_nodes -= {node.name for node in cluster.nodes if denied_data(node) and isinstance(node.pod, Seen)}
+    # the accounts whose directories were not all listed on each node
     unlisted_by_node = {name: unlisted_accounts(store) for name, store in stores.items()}
     has_meta_log = any(stream.assigned for stream in cluster.streams)
     prediction = Prediction(cluster)
 
     for stream in cluster.streams:
+        # `stream.directories` are the names of the nodes that have its directory
         if read_nodes <= stream.directories or not stream.config.is_file:
             continue  # the usual case: no directory can be missing
         are_members_known = stream.by_leader or stream.assigned
+        # the meta group's log was read, and no server reports the stream
         is_only_on_disk = has_meta_log and stream.state is None
         if not are_members_known and (stream.config.num_replicas == 1 or is_only_on_disk):
             continue  # nothing shows that another node should have it
@@ -349,8 +360,12 @@ def _missing_directories(cluster: Cluster) -> Iterator[_MissingFiles]:
 
 
 def _missing_files_finding(cluster: Cluster, missing: _MissingFiles, remedies: tuple[Remedy, ...]) -> Finding:
-    """Return the finding on a stream's missing directories. It names the only copies if all stores were read."""
-    stream, lacking, unread = missing
+    """Return the finding that some nodes lack the directory of a stream.
+
+    If the stores of all nodes that should have a replica were read, it also claims that the nodes with files have the
+    only copies.
+    """
+    stream, lacking, unread = missing  # the nodes without the files, and those whose store was not read
     with_files = sorted(stream.directories)
     claims: tuple[Claim, ...] = ()
     if unread:
@@ -380,12 +395,16 @@ def _missing_files_finding(cluster: Cluster, missing: _MissingFiles, remedies: t
 def _missing_files_remedies(
     cluster: Cluster, missing: _MissingFiles, led_count: int, rebuild_node: Remedy | None
 ) -> tuple[Remedy, ...]:
-    """Return the remedies for a stream's missing directories, as far as the state of the lacking nodes is known.
+    """Return the remedies for a stream whose directory is missing on some nodes, the lacking nodes.
+
+    If the state of a lacking node's server is unknown, and another node may have the files, the remedies are a safe
+    first step and the automatic repairs only. If all lacking nodes are down, the operator is to check again later.
+    Otherwise they are the usual repairs.
 
     ``led_count`` is the number of streams that the lacking nodes lead without their files. ``rebuild_node`` is the
     remedy that repairs all streams at once, if there is one.
     """
-    stream, lacking, unread = missing
+    stream, lacking, unread = missing  # unread: further nodes that should have it, whose store was not read
     repairs = _directory_repairs(cluster, missing, led_count)
     lacking_nodes = [node_of(cluster, name) for name in lacking]
     is_state_known = all(isinstance(node.jetstream, Seen) or node.is_down for node in lacking_nodes)
@@ -398,6 +417,7 @@ def _missing_files_remedies(
             first_step = _read_stores(cluster, lacking, unread)
         else:
             first_step = _ask_servers(lacking)
+        # a repair with an action is one that `fix` applies; it is offered only if a leader reports the stream
         automatic_repairs = [repair for repair in repairs if repair.action and stream.by_leader]
         return (first_step, *automatic_repairs)
     if stream.directories and all(node.is_down for node in lacking_nodes):
@@ -443,6 +463,8 @@ def _count_led_without_files(cluster: Cluster) -> Counter[str]:
         if leader is None or leader.name in stream.directories:
             continue
         store = leader.stream_directories
+        # a directory counts as missing only if all directories of the account were listed,
+        # and if the stream is not so new that the server may still create it
         is_account_listed = isinstance(store, Seen) and stream.account not in unlisted_accounts(store)
         if is_account_listed and not is_new(stream.state, read_at(cluster, store)):
             counts[leader.name] += 1
@@ -450,24 +472,29 @@ def _count_led_without_files(cluster: Cluster) -> Counter[str]:
 
 
 def _directory_repairs(cluster: Cluster, missing: _MissingFiles, led_count: int) -> tuple[Remedy, ...]:
-    """Return the remedies that bring a stream's files back to the nodes that lack them.
+    """Return the remedies that bring a stream's files back to the nodes that lack them. There are three cases.
 
-    A restarted follower copies the stream from its leader. That is not enough for an interest or work queue stream,
-    or if a lacking node may be the leader. ``led_count`` is the number of streams that those nodes lead without files.
+    An interest or work queue stream is refilled from a node with all files. If a lacking node may be the leader, the
+    leadership must move first. Otherwise the lacking nodes are followers, and a restart copies the stream from its
+    leader. ``led_count`` is the number of streams that the lacking nodes lead without files.
     """
-    stream, lacking, unread = missing
+    stream, lacking, unread = missing  # unread: further nodes that should have it, whose store was not read
     leader = None
     if stream.state is not None and stream.by_leader:
         leader = by_server_name(cluster).get(stream.state.leader)
+    # the members that have the directory
     intact = sorted(stream.directories.intersection(members_of(cluster, stream)))
 
     # after a restart, a replica of an interest or work queue stream can be current with a part of the messages
     if leader is not None and intact and retention.removes_acknowledged(stream.config):
+        # `listed_by` are the nodes whose servers report the stream
         do_all_serve_it = stream.listed_by >= {*lacking, *intact}
         if do_all_serve_it:
+            # the node to make the leader first; None if the present leader has the files
             source = None if leader.name in intact else node_of(cluster, intact[0])
             return (_in_place_of_restart(refill(cluster, stream, source), lacking),)
 
+    # without a known leader, assume so only if no node is known to have the files
     may_lacking_node_lead = leader.name in lacking if leader is not None else not stream.directories
     if may_lacking_node_lead:
         may_unread_store_have_last_copy = unread and not stream.directories
@@ -479,6 +506,7 @@ def _directory_repairs(cluster: Cluster, missing: _MissingFiles, led_count: int)
     if stream.listed_by & set(lacking):
         # a running server that lost the files cannot write a reapplied configuration until it is restarted
         return (restart_lacking,)
+    # the first choice needs no restart: it reapplies the configuration, so that the servers create the replica
     return resubmit(cluster, stream), restart_lacking
 
 
@@ -505,6 +533,7 @@ def _move_leader_to_intact_copy(cluster: Cluster, stream: Stream, lacking: tuple
     """
     intact = [name for name in members_of(cluster, stream) if name not in lacking and name in stream.directories]
     if not intact:
+        # no node has the files, so only a backup from the running server can save the messages
         return _save_open_files(cluster, stream)
     running = [name for name in intact if not node_of(cluster, name).is_down]
     if not running:
@@ -515,6 +544,7 @@ def _move_leader_to_intact_copy(cluster: Cluster, stream: Stream, lacking: tuple
     title = f"Make {new_leader} the leader, because it has all files, with credentials of account {account}"
     options = (*option("--preferred", new_leader), "-f")
     step_down = nats("stream", "cluster", "step-down", name=stream.name, options=options)
+    # `fix` applies the remedy through this action; the commands are the same repair by hand
     action = "stream.move-leader"
     parameters = (("account", stream.account), ("leader", new_leader), ("stream", stream.name))
     if led_count > 1:
@@ -523,7 +553,7 @@ def _move_leader_to_intact_copy(cluster: Cluster, stream: Stream, lacking: tuple
         )
         return Remedy(title, (step_down,), Risk.DISRUPTIVE, action, parameters, preconditions=(warning,))
 
-    # the new leader is the preparation that makes these restarts safe
+    # `is_prepared` tells the safeguard that the new leader makes these restarts safe, so that it does not refuse them
     restarts = [replace(command, is_prepared=command.operation is not None) for command in restart_commands(lacking)]
     commands = (replace(step_down, heading=f"1. Make {new_leader} the leader"), *restarts)
     return Remedy(title, commands, Risk.DISRUPTIVE, action, parameters, follow_ups=(f"Restart {listing(lacking)}",))
@@ -541,6 +571,7 @@ def _save_open_files(cluster: Cluster, stream: Stream) -> Remedy:
         (
             # it is deleted only after the backup has succeeded
             back_up_stream(cluster, key),
+            # `is_joined` ties the deletion to the command before it: it runs only after the backup has succeeded
             replace(nats("stream", "rm", name=stream.name, options=("-f",)), is_joined=True),
             restore_stream(cluster, key, stream.config.num_replicas),
         ),
@@ -559,6 +590,7 @@ def _expected_nodes(cluster: Cluster, prediction: Prediction, stream: Stream, li
     if members:
         return members
 
+    # no server reports the stream, so use the peers that the meta group's files assign to it
     if stream.state is None:
         assignment = (prediction.assignments or {}).get(_key(stream))
         if assignment:
