@@ -49,6 +49,9 @@ def alias_candidates(
     """Return the nodes that each unresolved route address may be an alias of, for addresses with any candidate.
 
     ``targets`` has the node of each address that is already resolved.
+
+    A list of routes that several nodes share decides first. Otherwise a node is a candidate if its route port (its
+    listener) fits the address, and the nodes that list the address have no other route to it.
     """
     unresolved = [address for address in addresses if address not in targets]
     candidates = _candidates_in_shared_lists(unresolved, targets, routes_by_node, listeners, probes)
@@ -99,6 +102,9 @@ def _candidates_in_shared_lists(
 
     Such a list was copied between the nodes, so it has one address for each of them. The candidates are those of the
     nodes that no resolved address of the list leads to.
+
+    An address is unresolved if it is not known which node it leads to; ``targets`` has the node of the others. A
+    listener is the route port of a node, and ``probes`` are the doctor's own connections to the addresses.
     """
     route_lists = list(routes_by_node.values())
     shared_lists = {routes for routes in route_lists if routes and route_lists.count(routes) > 1}
@@ -114,7 +120,8 @@ def _candidates_in_shared_lists(
             names = sorted(listener.node for listener in unreached if _may_belong_to(address, listener, probes))
             if not names:
                 continue  # the port or the probe of this address rules out all these nodes
-            # these nodes get one address each; any further address belongs to a node that was not examined
+            # each unreached node accounts for one address. If that many addresses already have only these nodes as
+            # candidates, a further one belongs to a node that was not examined
             assigned = [alias for alias, nodes in candidates.items() if unreached_nodes.issuperset(nodes)]
             if len(assigned) < len(unreached):
                 candidates[address] = tuple(names)

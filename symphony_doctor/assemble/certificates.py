@@ -30,10 +30,12 @@ def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Ev
             return Seen(probe.value.tls, probe.where)
     config = node.nats_config
     if isinstance(config, Missing):
+        # nothing is known, so return the more useful reason. An absent file does not show that TLS is off
         was_only_server_asked = node.server.state is not State.NOT_ASKED and config.state is State.NOT_ASKED
         return node.server if was_only_server_asked else as_unknown(config)
     block = config.value.cluster
     if block is None:
+        # `lacking` returns a reason if these settings could not be resolved, and None if they are known
         return config.value.lacking("cluster") or Missing.of(Reason.LACKS, config.where, "cluster block", "nats.config")
     # Symphony encrypts routes if the client port has TLS, whatever the cluster block says
     if block.has_tls or config.value.has_client_tls:
@@ -51,7 +53,7 @@ def certificates(
     route_entries = (PortCertificate(Port.ROUTE, address, certificate) for address, certificate in shown)
     entries = [*items_of(node.certificates), *route_entries]
     greeting = node.greeting
-    # None where it is unknown
+    # True or False, or None where it is unknown. A route port that is known not to exist counts as False
     has_tls_by_port = {
         Port.CLIENT: greeting.value.tls_required if isinstance(greeting, Seen) else _has_tls(node, Port.CLIENT),
         Port.ROUTE: tls_of_routes.value if isinstance(tls_of_routes, Seen) else _unless_absent(tls_of_routes),
@@ -82,6 +84,7 @@ def _certificates_of_port(
         reported = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
         return [PortCertificate(port, "VARZ", Seen(reported, "VARZ"))]
     failures = [(entry, entry.certificate) for entry in entries if isinstance(entry.certificate, Missing)]
+    # None means that it is unknown; an absence means that a read has shown that there is no certificate
     if has_tls is False or any(reason.is_absence for _, reason in failures):
         return []
     if not entries:
@@ -92,21 +95,24 @@ def _certificates_of_port(
 
 
 def _distinct_certificates(entries: list[PortCertificate]) -> list[PortCertificate]:
-    """Return one entry for each certificate that was read, and those that a port has presented first.
+    """Return one entry for each certificate that was read. Those that a port has presented (``live``) come first.
 
     A certificate that is both presented and in a file gets the entry of the port, with the path of that file.
     """
     by_content: dict[object, PortCertificate] = {}
+    # a later entry replaces an earlier one with the same content, so that of a port wins over that of a file
     files_first = sorted(entries, key=lambda entry: (entry.live, entry.where))
     for entry in files_first:
         if not isinstance(entry.certificate, Seen):
             continue
         certificate = entry.certificate.value
+        # the certificate and, if known, the signers of its chain
         content = certificate.digest, certificate.chain and certificate.chain.signers
         earlier = by_content.get(content)
         if earlier is None:
             by_content[content] = entry
         else:
+            # the place (`where`) of a file's entry is its path; a port's entry may have taken that path over already
             file = earlier.file if earlier.live else earlier.where
             by_content[content] = replace(entry, file=file)
     return sorted(by_content.values(), key=lambda entry: (not entry.live, entry.where))

@@ -25,7 +25,11 @@ _MIN_MATCHING_SERVERS = 2
 
 
 def match_servers_to_nodes(balancers: Iterable[LoadBalancer], nodes: Iterable[Node]) -> tuple[LoadBalancer, ...]:
-    """Return the load balancers sorted by path, with the service of every pool and the nodes of every server."""
+    """Return the load balancers sorted by path, with the service of every pool and the nodes of every server.
+
+    A pool is a group of servers behind a load balancer, and its service is the kind of port that it leads to. All files
+    are surveyed first, because a pool that matches by host rules out those that match only by port.
+    """
     index = _EndpointIndex(nodes)
     sorted_balancers = sorted(balancers, key=lambda balancer: balancer.path)
     pools: list[Pool] = []
@@ -60,8 +64,10 @@ def _service_of_pool(
 ) -> Evidence[Service]:
     """Return the service of the cluster that a pool leads to, or why that is unknown, or that it leads to none.
 
-    A pool of unknown hosts belongs to another application if a better pool exists for its service. ``certain_services``
-    have a pool that is matched by host, and ``services_with_pool`` have one that is matched by host or by port.
+    A pool is a group of servers behind a load balancer. If its hosts are nodes, the service is certain. If only its
+    ports fit a service, it counts unless that service is among ``certain_services``, which have a pool that is matched
+    by host. If not even the ports decide, the pool is unknown only if it could be for a service that is not among
+    ``services_with_pool``. In all other cases it belongs to another application (``_UNRELATED``).
     """
     by_host = index.service_by_host(pool)
     if by_host is not None:
@@ -149,10 +155,11 @@ class _EndpointIndex:
         return Missing.of(Reason.UNREADABLE, pool.where, why)
 
     def _do_ports_point_to(self, service: Service, servers: list[PoolServer]) -> bool:
-        """Tell whether the ports of some servers are enough to conclude that they are the nodes' ``service``.
+        """Tell whether the ports alone show that the ``servers`` of a load balancer's pool are the nodes' ``service``.
 
-        They are if they single out several nodes. Otherwise each must be a port of the service, and there must be one
-        server for each node. For the WebSocket and client ports, several servers are enough.
+        They do if at least two nodes are each the only one with such a port. If nodes share their port numbers, every
+        server must have a port of the service, and there must be as many servers as nodes. For the WebSocket and client
+        ports, but not for the UI, two servers are enough.
         """
         nodes_by_address = {}
         for server in servers:

@@ -65,12 +65,14 @@ def _combine_logs(existing: Evidence[tuple[Log, ...]], given: Evidence[tuple[Log
 
 
 def _logs_by_node(nodes: tuple[Node, ...], given: GivenLog) -> dict[str, Evidence[tuple[Log, ...]]]:
-    """Split a given log file among the nodes, and return the part of each by its name.
+    """Split the file of a ``--log [NAME=]FILE`` option among the nodes, and return the part of each by node name.
 
-    A file can mix the logs of several services. If it was given without a name, each goes to the node that it names.
-    Otherwise, or if none names a node, one of them goes to the default node. Raise ``UsageError`` if there is none.
+    A file can mix the logs of several servers. Without NAME, each log goes to the one node that its content identifies.
+    With NAME, or if no log identifies a node, the default node gets the log that fits it. The default node is NAME, or
+    else the only node. Raise ``UsageError`` if it is needed and there is none.
     """
     default_node = _default_node(nodes, given)
+    # the file could not be read, and the default node gets the reason
     if isinstance(given.logs, Missing):
         if default_node is None:
             names = ", ".join(node.name for node in nodes)

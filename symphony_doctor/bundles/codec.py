@@ -157,10 +157,13 @@ def _read_items(stream: JsonStream, item_codec: Codec) -> list[Any]:
     items: list[Any] = []
     try:
         for _ in stream.items():
+            # an item that can have any size is read piece by piece. A small one is parsed at once, and shares equal
+            # stream settings with earlier items to save memory
             if item_codec.is_large:
                 item = item_codec.read(stream)
             else:
                 item = _with_interned_settings(stream.decoded(item_codec.decode), stream.interned)
+            # appends the item, and raises if the list exceeds its limit
             stream.add(items, item)
     except CodecError as error:
         error.path = f"[{len(items)}]{error.path}"
@@ -218,6 +221,7 @@ def _fixed_tuple_codec(item_types: tuple[object, ...]) -> Codec:
         remaining_codecs = iter(item_codecs)
         return tuple(_decode_items(value, lambda item: next(remaining_codecs).decode(item)))
 
+    # if no item needs a conversion, the tuple is written as it is
     is_json_already = all(item_codec.encode is _unchanged for item_codec in item_codecs)
     return Codec(_unchanged if is_json_already else encode, decode)
 
@@ -228,6 +232,9 @@ def _interned_codec(
     """Return the codec of a list whose similar items are written in groups, with their ``common_part`` only once.
 
     The groups are a JSON object. A JSON list is the ``plain`` form, which is read too.
+
+    ``encode_groups`` and ``read_groups`` convert between the list and the groups. They get the conversions for a plain
+    list and for a common part.
     """
 
     def encode(value: object) -> object:
@@ -242,7 +249,7 @@ def _interned_codec(
             raise CodecError('the groups "alike" and "others"', "something else") from None
 
     def decode(value: object) -> object:
-        # groups can be read only from a stream
+        # `read_groups` needs a stream, so turn the parsed value back into one
         data = io.BytesIO(json.dumps(value).encode())
         return read(JsonStream(data.read))
 
@@ -329,6 +336,7 @@ def _tagged_codec(codec_by_class: dict[type, Codec]) -> Codec:
             return decode({})  # raises the error for an empty object
         return struct
 
+    # a union with `Missing` is evidence, which can have any size; a large type is read piece by piece
     is_evidence = Missing in codec_by_class
     return Codec(encode, decode, read, is_large=is_evidence or any(inner.is_large for inner in codec_by_name.values()))
 
@@ -347,7 +355,10 @@ def _default(field: FieldInfo) -> object:
 
 
 def _struct_codec(kind: object) -> Codec:
-    """Return the codec of a struct, which is written as an object without the fields that have their default."""
+    """Return the codec of a struct, which is written as an object without the fields that have their default.
+
+    The codec can ``decode`` an object that is already parsed, or ``read`` it from a stream, field by field.
+    """
     cls = _class_of(kind)
     # a type parameter of a generic struct always stands for a whole field, as in Seen[str]
     type_by_parameter = dict(zip(getattr(cls, "__parameters__", ()), get_args(kind), strict=True))
@@ -370,7 +381,8 @@ def _struct_codec(kind: object) -> Codec:
     def read(stream: JsonStream) -> object:
         return _build_struct(cls, required, _read_fields(stream, field_codecs, cls.__name__))
 
-    # a Missing is small and is read at once: only all its fields together show whether an older schema wrote it
+    # without `read_parts`, a struct is parsed at once. A `Missing` needs that: only all its fields together show
+    # whether an older schema wrote it
     read_parts = None if cls is Missing else read
     return Codec(encode, decode, read_parts, is_large=any(inner.is_large for inner in field_codecs.values()))
 

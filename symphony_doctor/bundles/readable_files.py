@@ -105,10 +105,12 @@ def _account_lines(files: tuple[AccountFile, ...]) -> Iterator[str]:
         else:
             yield f"{file.name}, {file.size} bytes, {token.name}, made {_time(token.issued_at)}"
             yield f"  SHA-256 {token.digest}"
+            # the claims without those that identify one account or one JWT
             common_claims = replace(token, subject="", name="", issued_at=None, token_id="", digest="")
             if common_claims != previous_claims:
                 previous_claims = common_claims
                 yield from _claim_lines(token)
+            # the file contains the JWT of another account than its name says
             if token.subject != file.account:
                 yield f"  of {token.subject}"
 
@@ -153,6 +155,7 @@ def _stream_lines(directories: tuple[StreamDirectory, ...]) -> Iterator[str]:
         elif directory.flaw is not None:
             yield f"  {directory.name}: meta.inf: {directory.flaw}"
         else:
+            # an entry without a name stands for the directories of the account that were not listed
             yield f"  {directory.name or 'further streams'}: not read"
 
 

@@ -71,6 +71,7 @@ def add_discovered(
             if is_new:
                 added.append(result)
                 nodes.append(_distinct_name(node, nodes))
+        # no peers were tried through SSH here, so there are none to print
         print_found(added, UnaskedPeers(), prefix=f"{option}:")
         for line in search.notices:
             print_notice(f"{option}: {line}")
@@ -109,6 +110,7 @@ def discover(login_options: LoginOptions, *, offline: bool, seconds: float) -> t
     search = _first_successful_search(offline=offline)
     if search is None:
         return ()
+    # this connects to nothing: it only reads the credential options, to learn which servers they name
     servers = log_in(login_options, os.environ, named=False).servers if login_options.is_any else ()
     if servers:
         from symphony_doctor.sources.discovery.peers import is_any_of
@@ -211,8 +213,10 @@ def with_peers(
     """
     if user and not is_user_name(user):
         raise UsageError(f"--ssh: {user!r} is not a valid user name. Expected --ssh or --ssh USER")
+    # the user and the sudo option for every host; the host's name is filled in later
     login = SshHost("", user or None, sudo=sudo)
     peers = _find_peers_with_retries(given_nodes, servers, login, seconds, slow_reads)
+    # replace each host that was given without a directory by the nodes that were found on it
     nodes = _with_located(given_nodes, peers.located)
     for host in peers.empty:
         print_notice(printable(f"--ssh: {host} has no directory with symphony.config or nats.config"))
@@ -245,7 +249,7 @@ def _find_peers_with_retries(
             continue
         if slow_reads is None:
             return peers
-        # the directory of a host that timed out is only a guess
+        # a host that timed out is in the result too: as a node with a failure, whose directory is only a guess
         searched_nodes = chain(peers.nodes, *peers.located.values())
         failures = {node.place: node.failure for node in searched_nodes if node.failure}
         has_timed_out_without_hosts = not peers.nodes and not peers.empty and time.monotonic() - began >= timeout
@@ -255,7 +259,7 @@ def _find_peers_with_retries(
             failures |= {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in with_directory}
         timeout = _longer_timeout(failures, slow_reads, seconds)
         if not timeout:
-            return peers
+            return peers  # no place has timed out, or none gets more time
 
 
 def located(given_nodes: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:

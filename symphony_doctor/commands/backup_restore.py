@@ -192,6 +192,7 @@ def restore_node(
     from symphony_doctor.workflows.sessions import open_session
 
     if sudo and not is_remote(target):
+        # starts this command again under sudo, if that is needed and allowed
         use_local_sudo()
     # the commands that the doctor suggests must reach the same node, and name the same backup
     node_option = ("--node", target) if is_remote(target) else ()
@@ -199,6 +200,7 @@ def restore_node(
     carry(cluster=(*node_option, *sudo_option))
     backup = open_backup(directory, latest_time)
     carry(backup=(str(backup.folder),))
+    # the last argument is the command that starts and stops the node: none, because no service is started
     shell = shell_of(node, _target_directory(target, node, sudo=sudo), os.environ, "")
     session = open_session(Request(environment=os.environ), options, is_json=is_json)
     read_secret = partial(secret_for, backup.manifest.identity, key, passphrase_file)

@@ -83,12 +83,14 @@ def command(
     """  # noqa: D301 - \b keeps click from joining lines
     if click.get_current_context().invoked_subcommand is not None:
         return None  # click goes on to `fix log` or `fix undo`
+    # `streams` are the values of --verify
     if rate is not None and not streams:
         raise UsageError("--rate works only with --verify")
     verification = verification_of(streams, rate) if streams else None
     request = replace(request_of(target, is_for_change=True), verification=verification)
     if backup is not None:
         request = replace(request, backups=backup)
+    # the key of a backup is read, or asked for, only if a repair needs it
     options = replace(options, backup_secret=partial(secret_for, key_file=key, passphrase_file=passphrase_file))
     return diagnose(request, reporting, watching, options, fix=True, say_on_stdout=reporting.format_ == "terminal")
 
@@ -112,6 +114,7 @@ def log(journal: Path | None) -> None:
     entries = open_journal(journal or default_directory(os.environ), new_secrets()).entries()
     current_cluster = ""
     for step in history(entries):
+        # a step has several entries in the journal; the last one is the current one
         entry = step.last
         if entry.cluster != current_cluster:
             current_cluster = entry.cluster
@@ -138,8 +141,11 @@ def undo_steps(step: str | None, target: Target, options: RepairOptions, checks_
     from symphony_doctor.workflows.fix.undo import undo
     from symphony_doctor.workflows.sessions import open_session
 
+    # the commands that the doctor suggests must repeat these directories
     carry_checks(checks_directories)
     session = open_session(Request(environment=os.environ), replace(options, restart=True))
-    context = click.get_current_context()  # another thread needs it to mask the secrets that it reads
+    # `undo` builds the request for the cluster later, in another thread. That thread needs click's context to mask the
+    # secrets that it reads
+    context = click.get_current_context()
     build_request = partial(context.invoke, request_of, target, is_for_change=True)
     run_interruptible(undo(session, step, build_request, checks_directories))

@@ -26,6 +26,9 @@ def find_launcher(environment: Mapping[str, str]) -> Launcher:
     """Return the command lines that start the running doctor again, as the current user and as root.
 
     Reports print their commands with these. If other code only imports the doctor, its plain name is used.
+
+    The first three fields of a ``Launcher`` are the command with the rights of this process, the command as root, and
+    the command for use with ``--sudo``. They are equal if the doctor is root already.
     """
     program = _own_program()
     if not program:
@@ -43,6 +46,7 @@ def find_launcher(environment: Mapping[str, str]) -> Launcher:
     command = _shortest_command(program, path, environment, by_sudo=False)
     if is_root:
         return Launcher(command, command, command, is_under_sudo, lacks_sudo=shutil.which("sudo", path=path) is None)
+    # an ordinary user cannot read sudo's search path, so assume only the directories that every system has in it
     root_command = ("sudo", *_shortest_command(program, _ON_EVERY_SECURE_PATH, environment, by_sudo=True))
     return Launcher(command, root_command, command)
 
@@ -65,18 +69,23 @@ def _shortest_command(
     """Return the shortest command line that starts ``program`` from any directory.
 
     That is its bare name if a search of ``path`` finds the same program, and otherwise its absolute path.
+
+    ``program`` is an executable, or Python with the arguments that run the doctor's module. If Python needs environment
+    variables to find the package, the command sets them with `env`.
     """
     if variables := _python_variables(environment, by_sudo=by_sudo):
         return ("env", *variables, *program)
     file, *arguments = program
     is_python_module = bool(arguments)
+    # relative directories of the search path would depend on the working directory
     absolute_path = os.pathsep.join(directory for directory in path.split(os.pathsep) if directory.startswith("/"))
     candidate_names = (Path(file).name,) if is_python_module else (PROGRAM, Path(file).name)
     for name in candidate_names:
         match = shutil.which(name, path=absolute_path)
         if match is None:
             continue
-        # the Python of a virtual environment is a link to another one, which lacks its packages
+        # links are resolved except for Python: that of a virtual environment is a link to another one, which lacks its
+        # packages
         is_same_program = match == file if is_python_module else Path(match).resolve() == Path(file).resolve()
         if is_same_program:
             return (name, *arguments)

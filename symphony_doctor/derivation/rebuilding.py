@@ -59,7 +59,7 @@ async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], Nod
     """
     node = reader_of(step.node or "")
     if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
-        # the store has been moved since the log named it
+        # the store has been moved since the log named it; an empty store means that it is unknown
         step = replace(step, store="")
     changed_files = []
     new_nats_config = None

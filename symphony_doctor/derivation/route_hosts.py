@@ -64,6 +64,7 @@ def choose_host(machine: Machine, written: Sequence[str], views: Sequence[Resolv
             return host
     if all(map(_is_address, written)):
         return min(machine.addresses, key=lambda address: _network_distance(address, written[0]), default="")
+    # the machine's possible names, in the style of the existing ones
     for name in _names_like(machine, written):
         if all(resolves_to_machine(name, resolved) for resolved in views):
             return name

@@ -34,6 +34,8 @@ def safeguard(
     A remedy that would destroy data is replaced by what must happen or be known first, and the gate judges each stop.
     ``protecting`` are the codes of the checks that warn of a loss: a refused remedy refers to their findings, which
     have the safe procedures. ``starting`` are the codes of the checks whose remedies let a node start and rejoin.
+
+    The gate is the rule that a node may stop only if the cluster keeps its quorum and data.
     """
     all_findings = tuple(findings)
     prediction = Prediction(cluster)
@@ -47,10 +49,13 @@ def safeguard(
 
     @cache  # thousands of findings can have the same remedy
     def make_safe(remedy: Remedy, *, repairs_start: bool) -> Remedy:
+        # each step returns the remedy unchanged, with added preconditions, or as a refusal
         remedy = _with_preconditions_checked(with_procedure(remedy), cluster)
         remedy = _with_copies_kept(remedy, copies)
         remedy = _with_prediction_checked(remedy, prediction, protecting_code_by_node)
         remedy = _with_data_started_first(remedy, cluster)
+        # the gate refuses to stop a node that could not start again, for its configuration or certificate. A remedy
+        # that repairs exactly that is exempt from these two grounds
         repaired_grounds = COMING_BACK if repairs_start else ()
         return gating.remedy(remedy, repaired_grounds)
 
@@ -73,15 +78,16 @@ def _with_preconditions_checked(remedy: Remedy, cluster: Cluster) -> Remedy:
 def _with_copies_kept(remedy: Remedy, copies: Copies) -> Remedy:
     """Keep a remedy from discarding a replica that has messages which the remaining replicas may lack.
 
-    If the replicas conflict and the operator has no choice to make, the remedy is refused. If messages may be lost in
-    any other way, it becomes a destructive procedure that a person must confirm.
+    If it would only lose messages, the remedy is refused. If each side may have messages that the other lacks, or the
+    replicas cannot be compared, the operator must choose: the remedy becomes a destructive one that a person confirms.
     """
     cost = copies.cost(step.discards for step in remedy.procedure if step.discards is not None)
     if cost.is_free:
         return remedy
     if cost.conflicts and not cost.is_choice:
         return replace(copy_refusal(cost), refused_action=remedy.action)
-    # a destructive procedure needs a confirmation by name; an action would set its own risk
+    # the automatic action and its parameters are removed, because an action would set its own risk;
+    # the steps that remain are destructive, and need a confirmation by name
     return replace(
         with_precondition(remedy, *copy_preconditions(cost)),
         risk=Risk.DESTRUCTIVE,
@@ -111,19 +117,25 @@ def _with_prediction_checked(
 ) -> Remedy:
     """Refuse a remedy whose start, restart or removal of a node is predicted to lose data.
 
-    If the loss is only possible, the remedy gets preconditions instead. The first risk decides. A refusal refers to
-    the finding with the safe procedure for that node, by its code in ``protecting_code_by_node``.
+    If the loss is only possible, the remedy gets preconditions instead. The first risk decides. A refusal refers to the
+    finding with the safe procedure for that node, by its code in ``protecting_code_by_node``.
+
+    A refused remedy keeps its title or the reason, but has no commands. If it is an edit with a restart, only the
+    restart is refused.
     """
     for operation, nodes in operations(remedy.procedure).items():
         forecast = prediction.forecast(operation, nodes)
+        # certain losses come before possible ones
         first_risk = next(iter(forecast.risks), None)
         if first_risk is None:
             continue
         if not isinstance(first_risk, Loss):
             return with_precondition(remedy, *preconditions(operation, forecast))
         is_known_node = first_risk.node in prediction.node_names
+        # the reason should have the name that the operator knows
         name = first_risk.node if is_known_node else prediction.peer_name(first_risk.node)
         reason = refusal(operation, replace(first_risk, node=name))
+        # this title is set only for an edit that a restart follows
         if remedy.without_restart:
             # the edit stays, because it can be what makes the restart safe
             blocker = Blocker((reason,), causes_of(Ground.NEXT_START, name))

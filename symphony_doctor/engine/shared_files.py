@@ -75,6 +75,9 @@ def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
     """Yield the findings of a check, and merge those that have the same evidence from the same shared files.
 
     The merged finding names all their nodes, and has the worst of their severities.
+
+    A shared file is one that several pods mount from the same ConfigMap or Secret. ``former_subjects`` keeps the
+    subjects of the merged findings, so that a comparison with an earlier report recognises them.
     """
     groups: dict[Hashable, list[Finding]] = {}
     for position, finding in enumerate(outcome.findings):
@@ -150,6 +153,7 @@ def _with_kubernetes_objects(finding: Finding, cluster: Cluster) -> Finding:
     If no remedy edits that object, the only remedy is to restore the object from the deployment.
     """
     remedies = tuple(_as_edit_of_objects(remedy, cluster) for remedy in finding.remedies)
+    # the keys of ConfigMaps and Secrets that the finding's files come from
     origins = _shared_files_of(finding, cluster)
     if not origins:
         return replace(finding, remedies=remedies)
@@ -158,8 +162,10 @@ def _with_kubernetes_objects(finding: Finding, cluster: Cluster) -> Finding:
     if not some_remedy_changes_object:
         remedies = (restore_keys(f"Restore {describe_keys(origins)} from your deployment", origins),)
     elif not _edits_of_shared_files(finding.remedies[0], cluster):
-        return replace(finding, remedies=remedies)  # the first remedy is not an edit, so it needs no rewriting
+        # only a later remedy edits the object, so the first one and the detail stay as they are
+        return replace(finding, remedies=remedies)
     first, *others = remedies
+    # a stalled rollout would continue as soon as the file is right, so the first remedy must account for that
     remedies = (with_stalled_rollout(first, cluster), *others)
     return replace(finding, detail=f"{finding.detail} The pods mount {describe_keys(origins)}.", remedies=remedies)
 
@@ -176,6 +182,7 @@ def _as_edit_of_objects(remedy: Remedy, cluster: Cluster) -> Remedy:
     notes = (*remedy.notes, SAME_IN_CHART)
     if not all(map(_only_edits_and_restarts, remedy.procedure or remedy.commands)):
         return replace(remedy, notes=notes)
+    # the title without its restart; `edit` describes the change without naming a file or a node
     title = remedy.without_restart or remedy.title
     if remedy.edit:
         title = f"Edit {describe_keys(_files_of(edits))}: {remedy.edit}"

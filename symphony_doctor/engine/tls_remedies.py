@@ -34,6 +34,7 @@ def with_tls_remedies(findings: Sequence[ReportedFinding], cluster: Cluster) -> 
     If many certificates have expired, the errors about certificates share one renewal for all nodes instead.
     """
     errors = [item for item in findings if item.severity >= Severity.ERROR]
+    # those of the checks that declare that damaged TLS files can cause their findings
     tls_errors = [item for item in errors if DamagedFiles.TLS in item.traits.from_damaged_files]
     remedy_by_id: dict[str, Remedy] = {}
     if tls_errors and (renewal := _renewal_of_many_remedy(cluster)):
@@ -54,10 +55,12 @@ def _tls_remedy_of_node(cluster: Cluster, node: Node, findings: Sequence[Reporte
     """
     if any(chain.node == node.name and chain.is_certain for chain in incomplete_chains(cluster)):
         return None  # the certificate is good, and the finding names the missing intermediate certificate
+    # `sources` are the nodes to copy files from; `tasks` are what a person must do if no copy helps
     repair = tls_repair_of(cluster, node)
     peers_can_supply_files = bool(repair.sources)
     needs_operator = bool(repair.tasks)
     needs_new_files = peers_can_supply_files or needs_operator
+    # the origins are the keys of the Secrets and ConfigMaps from which a pod has these files
     if needs_new_files and (origins := _tls_origins(cluster, node, repair)):
         title = f"Put valid files into {describe_keys(origins)}"
         return _restore_in_objects(cluster, title, origins, *_tasks_for_shared_files(cluster, node, repair))
@@ -65,6 +68,7 @@ def _tls_remedy_of_node(cluster: Cluster, node: Node, findings: Sequence[Reporte
     if is_nats_config_damaged:
         # RT007 reports that the TLS of the routes differs between nodes
         is_about_tls = needs_new_files or any(item.code == "RT007" for item in findings)
+        # a rebuild completes the node's files from its peers; `tls_nodes` are the nodes whose TLS files were read
         return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
     if peers_can_supply_files:
         return rebuild(cluster, node)
@@ -128,14 +132,17 @@ def _remedy_for_readable_files(cluster: Cluster, node: Node, repair: TlsRepair) 
     if certificate_in_file is None or not tls_node.files.is_for_routes or cannot_start(node):
         return None  # no restart would load a certificate for the routes
     is_untrusted = is_trusted_by_no_node(cluster, tls_node)
+    # a pod has its files from these keys of Secrets or ConfigMaps, so the certificate is replaced there
     if is_untrusted and (origins := _tls_origins(cluster, node, repair)):
         title = f"Put a certificate that ca_file accepts, and its key, into {describe_keys(origins)}"
         return _restore_in_objects(cluster, title, origins, _NO_RESTART)
     presented_digests = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
+    # an empty digest is that of a certificate whose content is unknown
     presents_other_certificate = bool(presented_digests - {"", certificate_in_file.digest})
     if not presents_other_certificate or certificate_in_file.refused_roles:
         return None  # the file is loaded already, or its certificate is unfit for routes
     if is_untrusted:
+        # the server still runs with its former certificate, so the remedy is to put that one back
         return _take_back_certificates(cluster)
     title = f"Restart Symphony on {node.name}: it then loads the new certificate"
     return Remedy(title, (Restart(node=node.name),), Risk.DISRUPTIVE)
@@ -156,7 +163,9 @@ def _take_back_certificates(cluster: Cluster) -> Remedy:
 def _renewal_of_many_remedy(cluster: Cluster) -> Remedy | None:
     """Return the manual renewal for so many expired certificates that the doctor cannot restart the nodes itself.
 
-    Return ``None`` if only one has expired, or only a minority whose nodes can rejoin one at a time.
+    Return ``None`` if only one has expired, or only a minority whose nodes can rejoin one at a time. The remedy has
+    commands only if no node can rejoin alone, so that all must stop and start together, and if all their files were
+    read.
     """
     expired_nodes = [node for node in cluster.nodes if presents_expired(node, cluster.observed_at)]
     valid_nodes = [node for node in cluster.nodes if not node.is_down and node not in expired_nodes]
@@ -169,7 +178,8 @@ def _renewal_of_many_remedy(cluster: Cluster) -> Remedy | None:
     if any(node.directory is None for node in expired_nodes):
         return remedy  # without commands: only their files show whether they can start again
     if can_rejoin_alone:
-        return replace(remedy, risk=Risk.DISRUPTIVE)  # without commands: `ok-to-stop` cannot log in to a majority
+        # a majority has expired. `ok-to-stop` cannot log in to those nodes, so no commands for the restarts are offered
+        return replace(remedy, risk=Risk.DISRUPTIVE)
     # the doctor cannot log in to see what the outage costs, so a manual step keeps `fix` from deciding on it
     manual_check = ByHand(heading="Make sure that all nodes have their new certificates")
     names = [node.name for node in expired_nodes]

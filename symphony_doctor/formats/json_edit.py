@@ -69,6 +69,8 @@ def _set_or_insert(text: str, path: Path, written: str) -> str:
         if name not in keys:
             inside = opening + 1
             comma = "," if keys else ""
+            # the blanks after the brace appear twice, so that the new member and the former first one have the same
+            # indentation
             return text[: _skip_blanks(text, inside)] + _nested_member(path[depth:], written) + comma + text[inside:]
     start, end = _span(text, path)
     return text[:start] + written + text[end:]

@@ -94,6 +94,7 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
     A value stays readable only if it is empty, is public by its form, or has a shape that the allowlist permits for
     its key. Any other value counts as a secret, and a fingerprint replaces it.
     """
+    # the arguments of a Setting are: its path, its value (None for a secret), the text to display, its position
     if leaf.value is None or leaf.value == "":
         return Setting(path, leaf.value, leaf.spelling, leaf.position)
     is_text = isinstance(leaf.value, str)
@@ -107,7 +108,8 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
     if shape is None:
         display = harmless.masked(text, fingerprint, names)
         if not is_text:
-            # the number 1 and the text "1" must not have the same fingerprint
+            # the type is included, because the number 1 and the text "1" must not have the same fingerprint. `Unlisted`
+            # keeps the doctor from searching documents for such a common value
             display = fingerprint(Unlisted(f"{type(leaf.value).__name__} {text}"))
         return Setting(path, None, display, leaf.position, secret=True)
 
@@ -115,6 +117,7 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
     shown, is_masked = harmless.shown(shape, text, fingerprint, names=names)
     if not is_masked:
         return Setting(path, leaf.value, leaf.spelling, leaf.position)
+    # a value that is masked as a whole is shown as its bare fingerprint; any other as a JSON string
     display = shown if FINGERPRINT.fullmatch(shown) else json.dumps(shown, ensure_ascii=False)
     return Setting(path, None, display, leaf.position, secret=True)
 

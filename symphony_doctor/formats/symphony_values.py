@@ -169,6 +169,9 @@ def _shapes(name: str) -> tuple[Shape, ...]:
 
     A key with an unknown word gets none. Otherwise its last word decides, and a first word such as ``max`` or ``is``
     adds shapes.
+
+    A shape is a form of value that is safe to show, such as a size or a flag. So ``max_file_size`` may show a size, and
+    any other value of it is masked.
     """
     words = _words(name)
     shapes_of_whole_name = _SHAPES_BY_NAME.get("".join(words))

@@ -90,9 +90,11 @@ async def editing(
             yield edit
         finally:
             if ended is None:
+                # this event would end the wait early if a later edit took over; nothing sets it here
                 never_replaced = asyncio.Event()
                 await uninterrupted(edit.await_late_updates(never_replaced))
             else:
+                # `ended` now owns the subscriptions, and closes them after the wait
                 ended.add(account, edit, subscriptions.pop_all())
 
 
@@ -159,17 +161,20 @@ class AccountEdit:
         seeds: Mapping[str, str] | None = None,
         send: Send | None = None,
     ) -> None:
-        """Push a JWT to ``servers`` resolvers, without losing what other programs have pushed since the read.
+        """Push a JWT to the resolvers, without losing what other programs have pushed since the account was read.
 
-        If there is such an update, ``change`` is applied to it, and the result is pushed in place of ``jwt``. By
-        default the update itself is. ``seeds`` are the operator's, by public key, to sign a merge of several
-        updates. ``send`` replaces the request that pushes ``jwt``.
+        ``servers`` is the number of servers that must confirm. If another program has updated the account meanwhile,
+        ``jwt`` is outdated. The doctor then pushes ``change(update)`` instead; the default ``change`` returns the
+        update as it is. Several such updates are merged first, and signed with one of the operator's ``seeds``, given
+        by public key. ``send`` replaces the request that pushes ``jwt``.
 
         Raises ``JwtChangeError`` and ``RepairFailed``. If an update may be lost, the command also ends with an error
         that names the account.
         """
         arguments = _PushArguments(jwt, servers, change, seeds or {}, send)
+        # an interrupt must wait, because a push that ends halfway can leave another program's update overwritten
         await uninterrupted(self._push_or_report(arguments))
+        # for `await_late_updates`, which pushes again if an update arrives a moment later
         self._last_push = arguments
 
     async def await_late_updates(self, is_replaced: asyncio.Event) -> None:
@@ -199,11 +204,13 @@ class AccountEdit:
     async def _push_or_report(self, arguments: _PushArguments) -> None:
         """Push the JWT. If another program's update may be lost, schedule a message for the end of the command.
 
-        That is an error if the push fails in such a state, and a warning if the watch has not even seen the doctor's
-        push.
+        The message is an error if the push fails after it may have overwritten an update. It is a warning if the watch,
+        the subscription that sees all updates of the account, does not work: it must see the doctor's own push too (the
+        echo).
         """
         watch = self._watch
         try:
+            # first receive the updates that are already on their way
             await watch.catch_up()
             await self._push_in_rounds(arguments)
         except (JwtChangeError, RepairFailed) as error:
@@ -227,6 +234,10 @@ class AccountEdit:
         A resolver keeps whatever arrives last, so a push can overwrite a concurrent update. Each round therefore
         applies the doctor's change to the latest foreign update. After ``_MAX_CHANGES`` rounds, the doctor gives up its
         change and only restores that update. Raises ``JwtChangeError`` then, or the failure of the last push.
+
+        The watch records the requests of other programs in the background: it appends to ``updates``, and sets
+        ``has_news``. Its ``own`` are the JWTs that the doctor has pushed. ``stored_jwts`` are those that the resolvers
+        have.
         """
         watch = self._watch
         servers = arguments.servers
@@ -239,15 +250,19 @@ class AccountEdit:
         has_lingered = False
         for round_number in range(_MAX_ROUNDS):
             watch.has_news = False
+            # raises if another program has deleted the account
             await self._repeat_deletion(stored_jwts, servers)
             has_given_up_change = round_number >= _MAX_CHANGES
             jwt = self._next_jwt(arguments, with_change=not has_given_up_change)
             failure = None
+            # a foreign update that every resolver has, or will get, needs no push
             if not self._is_in_force(jwt, stored_jwts):
                 count_before_push = len(watch.updates)
+                # the caller's request is only for the caller's own JWT
                 custom_send = arguments.send if jwt is arguments.jwt else None
                 failure = await self._send(jwt, servers, custom_send)
                 stored_jwts = await self._look_up_stored(servers)
+                # the push may have overwritten the updates that arrived meanwhile; the next round merges them
                 self._concurrent_updates += watch.updates[count_before_push:]
                 if self._concurrent_updates and not watch.has_news and not has_lingered:
                     # the other program may have read the doctor's outdated JWT, and be about to push its next one
@@ -261,7 +276,7 @@ class AccountEdit:
             if failure is not None:
                 raise failure
             if has_given_up_change:
-                break
+                break  # the foreign update is restored, but the doctor's change is not made
             return
         raise JwtChangeError("another program changes it all the time")
 
@@ -287,6 +302,9 @@ class AccountEdit:
         If a resolver stores a JWT of the doctor, that push may have revived the account, so the request is sent again.
         Raises ``JwtChangeError`` if the account is deleted in the end. Returns if the servers have refused the
         deletion.
+
+        ``stored_jwts`` are what the resolvers have; an empty one means that a resolver lacks the account. ``watch.own``
+        are the payloads that the doctor has sent, which the watch ignores.
         """
         watch = self._watch
         request = watch.deletion
@@ -303,6 +321,7 @@ class AccountEdit:
                 raise JwtChangeError(f"only {confirmed} of {servers} servers have deleted it again")
         elif any(stored_jwts):
             return  # the account still exists, without any help from the doctor
+        # a deleted account has no update to lose
         self._may_have_lost_update = False
         raise JwtChangeError("the account was deleted meanwhile")
 
@@ -319,8 +338,10 @@ class AccountEdit:
             raise JwtChangeError("an update is signed by a key that the servers do not trust")
         # updates through different servers can arrive in any order; of equal times, the last to arrive wins
         jwt = max(reversed(updates), key=issued_at)
+        # add what the overwritten updates have changed, compared with the JWT from before all updates
         claims = merged_claims(self._base, sorted(self._concurrent_updates, key=issued_at), jwt)
         if claims != claims_of(jwt):
+            # the merge differs from the newest update, so it needs a new signature
             jwt = reissued(jwt, claims, operator_seed(jwt, arguments.seeds, self._trusted))
         return arguments.change(jwt) if with_change else jwt
 

@@ -116,12 +116,14 @@ class JetStream(Connection, frozen=True):
         Temporary errors and lost responses are retried for ``patience`` seconds. A stream or a consumer without a
         leader counts as such an error. The first attempt has a short timeout, and each further one a longer one.
         """
+        # only a leader responds to these subjects, so there is no response during an election
         may_await_election = bool(patience) and subject.startswith(_ANSWERED_BY_LEADER)
         preferred_timeout = self.first_wait if may_await_election else _FIRST_WAIT
         first_timeout = min(self.seconds, preferred_timeout)
         attempts = _attempts(patience, first_timeout)
 
         async def read_once() -> T:
+            # grows with the square of the attempt's number, up to the timeout of the connection
             timeout = min(first_timeout * attempts.count**2, self.seconds)
             raw_response = await self.request(subject, encode(body), seconds=timeout)
             response = decode(raw_response, kind, subject)
@@ -159,8 +161,10 @@ class JetStream(Connection, frozen=True):
                     result = None
                 if result:
                     return result
+                # `retry` below decides by the error's code whether the change is sent again
                 raise error from None
 
+        # a lost response is retried only if `outcome` can show that the change has not happened
         retried_codes = TEMPORARY if outcome else TEMPORARY - {Code.NO_RESPONSE}
         return await retry(send_once, _attempts(patience, self.seconds), retried_codes)
 
@@ -290,7 +294,11 @@ class JetStream(Connection, frozen=True):
         return await self.change(f"$JS.API.STREAM.{verb}.{config['name']}", StreamInfo, config, outcome=outcome)
 
     async def delete_stream(self, name: str, seen: StreamInfo | None = None) -> None:
-        """Delete a stream, if it exists. A lost request is repeated only while the stream is as it was ``seen``."""
+        """Delete a stream, if it exists.
+
+        If the response is lost and the stream still exists, the request is repeated only if the stream is exactly as in
+        ``seen``, which the caller read before. Otherwise the deletion could destroy a client's new data.
+        """
 
         async def is_deleted() -> bool:
             """Tell whether the stream is gone. Raise if it exists, but may not be the one that was to be deleted."""
@@ -369,7 +377,7 @@ class JetStream(Connection, frozen=True):
 
         After a lost response, the request is repeated unless the consumer has this configuration and its replicas.
         """
-        # the newer subject would add ``name`` to a configuration that lacks it
+        # CREATE would add `name` to a configuration that has only `durable_name`; the older DURABLE.CREATE does not
         verb = "CREATE" if config.get("name") else "DURABLE.CREATE"
         name = config.get("durable_name") or config["name"]
         body = {"stream_name": stream, "config": config, **options}

@@ -56,6 +56,7 @@ def results_of(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
     nats.config of a node is missing if its client port is unknown. A check that declares no version gets the unchanged
     cluster. If it then fails on the unknown port, it is skipped for missing evidence and does not count as crashed.
     """
+    # a built-in check, or one that declares a later version, needs no adaptation
     if not _may_be_version_1(check.function):
         yield from check(cluster, **thresholds)
         return
@@ -63,8 +64,10 @@ def results_of(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
     try:
         yield from check(adapted_cluster if is_version_1(check) else cluster, **thresholds)
     except AttributeError as error:
+        # the adaptation has replaced exactly those nodes whose client port is unknown
         node_pairs = zip(adapted_cluster.nodes, cluster.nodes, strict=True)
         nodes_with_unknown_port = [adapted for adapted, original in node_pairs if adapted is not original]
+        # an unknown client port is None, so an old check fails when it reads one of its attributes
         has_read_port_of_none = error.obj is None and error.name in {"host", "port", "where"}
         if not nodes_with_unknown_port or not has_read_port_of_none:
             raise
@@ -136,6 +139,7 @@ def _trusted_line_patterns(module_name: str) -> tuple[re.Pattern[str], ...]:
     for literal in literals:
         if literal.isprintable():
             patterns.append(re.escape(literal))
+        # split at `{name}`, `%s` and the places where an f-string inserts a value
         fixed_parts = re.split(f"(?:{_PLACEHOLDER}|{_HOLE})+", literal)
         has_placeholders = len(fixed_parts) > 1
         # a template must begin with the program: a sentence such as "{a}; {b}" would match any command
@@ -175,9 +179,9 @@ def _string_literals(module: ModuleType) -> Iterator[str]:
 def adapted_action(action: Action, failure: type[Exception]) -> Action:
     """Return an action of a plugin for version 1 of the API in the form of the current version; others unchanged.
 
-    The strings in ``afterwards`` of its steps count as lines for a shell. If the action expects the synchronous file
-    access of version 1, it gets that. It then raises ``failure`` for a file on another host, which version 1 could not
-    access.
+    Two things are adapted. In version 1, the commands that a step suggests ``afterwards`` were strings for a shell, so
+    ``plan`` converts them. And file access was synchronous, so ``apply`` and ``undo`` get a synchronous wrapper if they
+    expect one. That wrapper raises ``failure`` for a file on another host, which version 1 could not access.
     """
     if not _may_be_version_1(action.apply):
         return action

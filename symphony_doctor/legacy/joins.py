@@ -17,9 +17,11 @@ from symphony_doctor.operations import files
 
 
 async def restore_primary(context: JoinContext) -> None:
-    """Stop the primary and restore its streams, which a join of version 1 may have moved aside or let a server delete.
+    """Undo what a join with a record of version 1 did to the streams of the primary, the node that had the data.
 
-    Do nothing unless that join has moved sealed streams aside, or has ended in the phase ``ALONE``.
+    Such a join moved the directories of sealed streams aside. It also ran the primary alone (the phase ``ALONE``), in
+    which the server may have deleted streams. If neither has happened, do nothing. Otherwise stop the primary, restore
+    both kinds of streams, and set the join back to the phase in which the streams are only recorded.
     """
     record = context.record
     primary = context.primary
@@ -28,9 +30,11 @@ async def restore_primary(context: JoinContext) -> None:
         return
     await context.stop((primary,))
     for backup in sealed_backups:
+        # `kept` is where the directory was moved to, and `path` is where it belongs
         await files.put_back(primary.shell, backup.path, backup.kept, is_new=False)
         record.kept.remove(backup)
     if record.saved:
+        # copy the deleted streams from the copy of the storage that the join has saved
         await restore_missing(primary.shell, record.saved, primary.before.store)
     context.complete(Phase.RECORDED)
 
@@ -64,10 +68,11 @@ async def _create_again(client: JetStream, streams: Iterable[StreamRecord]) -> N
 
 
 async def restore_sealed_streams(context: JoinContext) -> None:
-    """For an undo, restore the directories of sealed streams that a join of version 1 has moved aside on the primary.
+    """For an undo, restore the directories of sealed streams that a join has moved aside on the primary.
 
-    An earlier undo of that release can have ended in the phase ``WITHDRAWN``. If a stream has a directory in that
-    phase, the directory is the current one, and the backup does not replace it.
+    Only joins with a record of version 1 did that. The primary is the node that had the data. The phase ``WITHDRAWN``
+    means that an earlier undo has already restored the store. A directory that exists in that phase is therefore the
+    current one, and the backup does not replace it.
     """
     shell = context.primary.shell
     record = context.record
@@ -76,5 +81,6 @@ async def restore_sealed_streams(context: JoinContext) -> None:
             continue
         is_superseded = record.phase is Phase.WITHDRAWN and await shell.exists(backup.path)
         if not is_superseded:
+            # `kept` is where the directory was moved to, and `path` is where it belongs
             await files.put_back(shell, backup.path, backup.kept, is_new=False)
     record.forget_sealed()

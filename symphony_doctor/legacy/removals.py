@@ -25,10 +25,13 @@ def continue_earlier_removal(record: PlanRecord, removal: Recorded, *, is_dry_ru
         if not is_unfinished_removal or entry.parameters != parameters:
             continue
         if is_dry_run:
+            # `last` has the latest entry of each step, which the plan continues from
             record.last[removal.action, removal.where] = entry
             continue
         restarting_node = entry.before.get("restarting")
         if restarting_node:
+            # the earlier run was interrupted in a restart of this node, so record that it still has to be started
             record.write(RestartNode(restarting_node, record, Consent()), STARTING)
         record.write(removal, journals.PLANNED, entry.words, entry.before)
+        # close the earlier release's entry
         StepRecord(journal, entry).write(journals.DONE, "continued in another plan")

@@ -19,11 +19,13 @@ def unmarked_copy_warning(cluster: Cluster, journal: Path) -> str:
     """
     empty_nodes = [node for node in cluster.nodes if is_store_empty(node)]
     if cluster.size - len(empty_nodes) < cluster.majority:
-        return ""  # DL002 holds back an empty majority
+        return ""  # too few nodes have data; the check for an empty majority (DL002) already warns against a start
+    # each is what an interrupted command has left in the journal
     for work in current_work(cluster, journal):
         unmarked_nodes = [
             node.name for node in empty_nodes if node.name in left_down(work, cluster) and not awaits_copy(node)
         ]
+        # the repairs of an empty majority (DL002) and of a vanished store (DL008) copy a store
         copies_store = any(finding_id.startswith(("DL002-", "DL008-")) for finding_id in work.findings)
         if unmarked_nodes and copies_store:
             return (

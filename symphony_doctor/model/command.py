@@ -394,6 +394,7 @@ def harmless(text: str, most: int = _MAX_COMMENT_CHARACTERS) -> str:
 
 def command_line(command: Command) -> str:
     """Return a command, with its input and its pipe, as one line for sh, bash, zsh, fish and csh."""
+    # such a command is one finished line, from a check for version 1 of the API
     if command.is_shell_line:
         return command.arguments[0]
     # only a command for this machine gets the user's way to start the doctor; others keep its plain name
@@ -412,6 +413,7 @@ def command_line(command: Command) -> str:
         return line + IN_BACKGROUND
     if command.pipe:
         line += f" | {_quote_all(adapt_to_shell(command.pipe))}"
+    # the line must also fail if the first program of its pipe fails
     if command.checks_pipe:
         line = _quote_all(("bash", "-o", "pipefail", "-c", line))
     if command.then:

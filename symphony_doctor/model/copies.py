@@ -127,7 +127,11 @@ class Copies:
         return tuple(filter(self._samples.may_differ, self._cluster.streams))
 
     def cost(self, discards: Iterable[Discard]) -> Cost:
-        """Return the messages that are lost if all these replicas are discarded, and copied again from others."""
+        """Return the messages that are lost if all these replicas are discarded, and copied again from others.
+
+        A conflict is a discarded replica with messages that its replacement lacks. A gaining node is one whose own
+        replica may be the worse one, because it lacks messages or has outdated ones.
+        """
         conflicts: list[Conflict] = []
         incomparable_streams: list[Stream] = []
         gaining_nodes: set[str] = set()
@@ -153,17 +157,26 @@ class Copies:
     def _effect_of_replacement(
         self, stream: Stream, comparison: Comparison, node: str, source_node: str | None
     ) -> _ReplacementEffect:
-        """Return what happens if ``node`` discards its replica for that of ``source_node``; ``None`` if none stays."""
+        """Return what happens if ``node`` discards its replica, and copies that of ``source_node``.
+
+        ``source_node`` is ``None`` if no other replica remains. The effect has a conflict if messages can be lost. With
+        ``may_gain``, the discarded replica may be the worse one: it lacks messages, or has outdated ones. ``is_known``
+        is false if the two replicas cannot be compared.
+        """
         discarded = comparison.copies.get(node)
         replacement = comparison.copies.get(source_node or "")
+        # an empty replica has nothing to lose
         if discarded is not None and discarded.is_empty:
             return _ReplacementEffect(may_gain=replacement is not None and not replacement.is_empty)
+        # the last replica is discarded, with all its messages
         if source_node is None:
             return _ReplacementEffect(Conflict(stream, node, discarded, kept=None), may_gain=True)
         if discarded is None or replacement is None:
             return _ReplacementEffect(is_known=False)
         may_lose_messages = comparison.may_have_extra_messages(discarded, replacement)
         conflict = Conflict(stream, node, discarded, replacement) if may_lose_messages else None
+        # its extra messages are outdated if the replacement has removed them on purpose: after their acknowledgement,
+        # in a stream that removes such messages, or in a purge
         has_acknowledged_messages = comparison.removals.is_consumed and self._has_only_acknowledged_extras(
             stream, discarded, replacement
         )
@@ -176,6 +189,9 @@ class Copies:
         """Yield each node that discards its replica, paired with each node whose replica may then replace it.
 
         The second node is ``None`` if no replica remains.
+
+        A ``Discard`` either names the ``node`` that discards, and optionally the ``source`` that it copies from. Or it
+        has no node, and scales the stream to ``replicas``.
         """
         replica_nodes = self._replica_nodes(stream)
         leader = self._samples.leader(stream)
@@ -224,6 +240,7 @@ class Copies:
         if any(comparison.is_behind_for_long(leader, replica) for replica in (*current_followers, *just_started)):
             return True
         for replica, reference in permutations((leader, *followers), 2):
+            # only the leader or a healthy server is a fair reference
             is_reliable = reference is leader or reference.node in self._samples.healthy
             if is_reliable and comparison.seems_to_lack(replica, reference):
                 return True
@@ -253,7 +270,9 @@ class Copies:
         diverged = tuple(replica for replica in replicas if replica not in best)
         if not diverged or not best:
             return None
+        # a diverged replica may have messages that the kept ones lack, so a person must decide
         is_contested = any(comparison.may_have_extra_messages(replica, best[0]) for replica in diverged)
+        # all diverged replicas were ruled out because they may have brought purged messages back
         has_purged = all(replica not in candidates for replica in diverged)
         return Vote(stream, tuple(best), diverged, leader, is_contested, has_purged)
 
@@ -298,9 +317,9 @@ class Copies:
     def _best_group(self, stream: Stream, comparison: Comparison, replicas: list[Copy]) -> list[Copy]:
         """Return the replicas to keep: the largest group that agrees, if possible of those that lack no message.
 
-        If acknowledgements remove messages, a replica with more messages can be the outdated one. So all replicas
-        compete then, and those that have removed the most win if the largest group has only acknowledged messages in
-        addition.
+        In an interest or work queue stream (``is_consumed``), acknowledgements remove messages, so a replica with more
+        messages can be the outdated one. The largest group is then chosen among all replicas. But if its additional
+        messages are all acknowledged, it is outdated, and the group of the replica that has removed the most wins.
         """
         complete = _replicas_lacking_nothing(comparison, replicas)
         if not comparison.removals.is_consumed:
@@ -318,10 +337,13 @@ class Copies:
 
         That is not a proof: a consumer also moves past messages that its server has lost.
         """
+        # `other` begins at a later sequence, and lacks no more messages in between
         differs_only_at_start = other.first > fuller.first and other.gaps <= fuller.gaps
         if not fuller.messages or not differs_only_at_start:
             return False
         stream_key = (stream.account, stream.name)
+        # the sequence up to which all consumers have acknowledged; `_origins` are the streams that a mirror or a source
+        # reads
         ack_floor = self._ack_floors.get(stream_key)
         if ack_floor is None and stream.state is not None and stream_key in self._origins:
             # servers do not report the consumer of a mirror or a source, so take what the stream has removed
@@ -352,6 +374,10 @@ class Copies:
         """Tell whether a replica has more messages only because they were acknowledged while its server was down.
 
         In a work queue or an interest stream, the server removes such messages within minutes after its start.
+
+        That is assumed if its server has started recently, and another replica is shorter: it has removed more
+        messages. If further replicas agree with this one, all of them must have started recently, while a shorter one
+        kept running.
         """
         if not comparison.removals.is_consumed:
             return False
@@ -359,6 +385,7 @@ class Copies:
             return False  # it would have removed them by now
         others = [other for other in replicas if other is not replica]
         shorter = [other for other in others if other.removed > replica.removed and comparison.differs(replica, other)]
+        # in another history, the higher sequence has the older message; no cleanup explains that
         if not shorter or any(is_other_history(other, replica) for other in others):
             return False
         agreeing = [other for other in others if not comparison.differs(replica, other)]
@@ -367,6 +394,7 @@ class Copies:
         # Others agree with it. That can still be harmless: in a rolling restart, each server that was down keeps the
         # same messages. Then all of them have started recently, and a shorter replica was running all the time.
         first_start = min(map(self._started_at, (replica, *agreeing)))
+        # a start time of 0 is unknown; a replica with a shortfall is proven to lack unacknowledged messages
         has_kept_running = any(0 < self._started_at(other) < first_start and not other.shortfall for other in shorter)
         return has_kept_running and comparison.now - first_start <= _MAX_ACK_CLEANUP_SECONDS
 

@@ -65,6 +65,7 @@ class ReplicaSync:
         states = self._samples.by_server(stream.account, stream.name)
         earlier = self._samples.earlier
         states_before = earlier.by_server(stream.account, stream.name) if earlier is not None else None
+        # a server that has just started calls itself the leader, so prefer a leader that lists followers
         leader_state = _leader_state_with_followers(stream.state, states)
         followers = {peer.name: peer for peer in leader_state.replicas}
         members = frozenset((leader_state.leader, *followers))
@@ -83,6 +84,7 @@ class ReplicaSync:
             in_sync=frozenset(following - missing_counts.keys()),
             doubtful=frozenset(doubtful),
             behind=tuple(Shortfall(server, count) for server, count in sorted(missing_counts.items())),
+            # the followers whose own servers were not queried
             unseen=frozenset(followers.keys() - member_states.keys() - self._fully_listed_servers),
         )
 
@@ -92,12 +94,15 @@ class ReplicaSync:
         """Return by server how many messages its replica lacks, at its end or in gaps.
 
         Servers that lack none, or that could not be queried, are omitted.
+
+        ``members`` are the servers that should have a replica, ``states`` what each server reports of the stream, and
+        ``stopping`` the servers that are about to stop.
         """
         # a member that has listed all its streams, but not this one, has none of its messages
         servers_without_stream = (members & self._fully_listed_servers) - states.keys()
         distinct_numbers = {(state.messages, state.last_sequence) for state in states.values()}
         if not servers_without_stream and len(distinct_numbers) <= 1:
-            return {}  # nearly always
+            return {}  # all replicas have the same numbers, as nearly always
         comparison = self._samples.comparison(stream)
         reported_replicas = {}
         for node, _state in self._samples.reported(stream.account, stream.name):
@@ -107,6 +112,7 @@ class ReplicaSync:
         empty_replicas = {server: Copy(server, last=0, last_at=0.0, messages=0) for server in servers_without_stream}
         replicas = reported_replicas | empty_replicas
         newest = max(replicas.values(), key=lambda replica: replica.last)
+        # first the messages that only a stopping server has; a lag behind the newest replica takes precedence
         missing_counts = _messages_only_on_stopping(comparison, reported_replicas, stopping)
         for server, replica in replicas.items():
             if lag := comparison.lag(replica, newest):
@@ -140,6 +146,8 @@ def _follows(peer: Replica, state: StreamState | None, states_before: _States | 
 
     Under load, a leader reports a replica as current only at times. So it also counts if it was current in the earlier
     sample, or has received messages since.
+
+    ``states_before`` has the stream's state on each server in the earlier sample; ``None`` if there is no such sample.
     """
     if peer.offline:
         return False
@@ -167,12 +175,13 @@ def _messages_only_on_stopping(
     if not stopping_servers or comparison.removals.is_consumed:
         return {}
     fullest = max(stopping_servers, key=counts.__getitem__)
-    # a doubt counts as a lack, unless a second sample shows that clients write
+    # while clients write, counts differ by chance, so only a proven lack counts. That needs a second sample (`before`)
+    # that shows the writes. Otherwise any relation but "same" counts, to be on the safe side
     is_busy = comparison.before is not None and not comparison.is_at_rest(*replicas.values())
     risky_relations = {Relation.LACKING} if is_busy else set(Relation) - {Relation.SAME}
     missing_counts = {server: counts[fullest] - count for server, count in counts.items() if server not in stopping}
     for server, missing in missing_counts.items():
         lacks_messages = missing > 0 and comparison.relation(replicas[server], replicas[fullest]) in risky_relations
         if not lacks_messages:
-            return {}
+            return {}  # this remaining replica has the messages, so the stop loses none
     return missing_counts

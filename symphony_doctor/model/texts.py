@@ -64,6 +64,8 @@ class _TextReplacer:
             text = self._change_text(value, field)
             return value if text == value else text
         if isinstance(value, tuple | Struct):
+            # evidence shares many objects, so each is replaced once. The cache keeps the original too, so that its id
+            # is not reused
             replaced = self._replaced_by_id.get(id(value))
             if replaced is not None:
                 _original, replacement = replaced

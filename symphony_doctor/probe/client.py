@@ -124,18 +124,20 @@ class Client:
         after ``_RESEND_SECONDS``. Raises ``StepError`` if no reply arrives at all, or the user may not send the
         request.
         """
+        # raises if the user lacks the permission
         self.require(subject)
         pause = _PAUSE
         last_reply: Message | None = None
         with self._inbox() as (inbox, replies):
             async for attempt in poll(self.seconds):
-                # the reply to a request at the deadline would be missed, and with it a bucket that was created
+                # no request is sent once the time is over: its reply would be missed, and with it a bucket that was
+                # created
                 if not attempt.reserve_retry():
                     break
                 await self._publish(subject, body, inbox, headers)
                 reply = await self._next_message(replies, min(_RESEND_SECONDS, self.seconds - attempt.waited))
                 if reply is None:
-                    attempt.every = 0
+                    attempt.every = 0  # the pause before the next attempt: none, because the wait for the reply was one
                 elif is_final(reply):
                     return reply
                 else:
@@ -160,6 +162,7 @@ class Client:
                 return await self.request(subject, body)
             began = time.monotonic()
             reply = await self.request(subject, body, headers=f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\n\r\n".encode())
+            # `request` sends it again after this time without a reply
             is_repeated = time.monotonic() - began >= _RESEND_SECONDS
             expects_reports = not is_repeated and reply.status != NO_RESPONDERS
             while expects_reports:
@@ -219,6 +222,7 @@ class Client:
             # an older server would ignore the headers, and deliver the message
             raise StepError(Missing.of(Reason.NOT_READ, "a message trace", "needs nats-server 2.11"), is_fault=False)
         with self._inbox() as (inbox, reports):
+            # raises if the user lacks the permission
             self.require(subject, inbox)
             head = f"NATS/1.0\r\nNats-Trace-Dest: {inbox}\r\nNats-Trace-Only: true\r\n\r\n".encode()
             await self._write(f"HPUB {subject} {len(head)} {len(head)}\r\n".encode() + head + b"\r\n")

@@ -144,6 +144,7 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     stays separate, with all its evidence and with the command that repairs only that finding.
     """
     if not verbose:
+        # the remedies then offer one `fix` command for all repairs, and not one for each finding
         report = report.with_one_repair()
     findings_by_id = {reported.id: reported for reported in report.findings}
     # a finding whose cause is not in the report counts as a root, so that none is lost
@@ -207,10 +208,11 @@ def explained_groups(problem: Problem) -> list[tuple[str, list[ReportedFinding]]
 
 
 def related_words(problem: Problem, findings: Iterable[ReportedFinding]) -> str:
-    """Return one line with the headlines of findings that a problem explains, the worst first.
+    """Return one line with the headlines of the findings that a problem explains, the worst first.
 
-    Of each check, only the first finding is named, with the number of the others. A headline is omitted if the
-    problem or another check has the same one, because the reader has already seen it.
+    The findings are grouped by check. Each group shows its first headline and the number of the others; groups after
+    ``_MAX_RELATED`` are only counted. A finding is omitted if a different check already has the same headline, among
+    the problem's root causes or the earlier findings, because the reader has seen it.
     """
     code_by_headline = {_headline(root): root.code for root in problem.roots}
     headlines_by_code: dict[str, list[str]] = {}
@@ -270,7 +272,11 @@ def _build_problem(
     *,
     max_evidence: int | None,
 ) -> Problem:
-    """Merge root findings of one check into one problem. If ``max_evidence`` is ``None``, nothing is shortened."""
+    """Merge root findings of one check into one problem. If ``max_evidence`` is ``None``, nothing is shortened.
+
+    ``explained`` are the findings that the roots have caused. Titles that differ only in names are merged into one
+    sentence. The first sentence is the problem's title, the next few are its "cases", and the rest are only counted.
+    """
     first = roots[0]
     is_single = len(roots) == 1
     nodes = distinct_nodes(roots)
@@ -364,14 +370,17 @@ class _SharedRemedy(Struct):
         Their texts may differ in names. Their titles may also differ in values, unless the remedy is destructive.
         """
         names = self.names
-        # the cost and the risk of such an edit are those of the restart that all share, so they are not compared
+        # several edits can share one restart. Their costs and risk are then those of the restart, so they are not
+        # compared
         shares_restart = _is_edit_before_shared_restart(self.remedy)
         costs = () if shares_restart else self.remedy.costs
         risk = None if shares_restart else self.alone.risk
         parts = replace(self.alone, costs=costs).parts
+        # a pattern is the text with placeholders for the names, so that "on node1" equals "on node2"
         part_patterns = tuple((label, pattern(text, names)) for label, text in parts)
         title_pattern = pattern(one_line(self.action), names, without_values=risk is not Risk.DESTRUCTIVE)
-        return title_pattern, part_patterns, risk, self.remedy.alone is None, self.remedy.fix_host, self.is_first
+        has_no_shared_restart = self.remedy.alone is None
+        return title_pattern, part_patterns, risk, has_no_shared_restart, self.remedy.fix_host, self.is_first
 
 
 def _distinct_costs(remedies: Iterable[Remedy]) -> tuple[str, ...]:
@@ -389,9 +398,10 @@ def repairs_of(findings: Iterable[Finding]) -> tuple[Repair, ...]:
     shared_by_text: dict[tuple[str, Risk, CommandHost | None], _SharedRemedy] = {}
     for finding in findings:
         for position, remedy in enumerate(finding.remedies):
+            # the text without the costs, which may differ
             text = replace(remedy, costs=()).text
             shared = shared_by_text.setdefault((text, remedy.risk, remedy.fix_host), _SharedRemedy({}, []))
-            shared.remedies[remedy] = None
+            shared.remedies[remedy] = None  # a set that keeps its order
             shared.findings.append(finding)
             shared.is_first |= position == 0
     similar_groups = by_key((shared.merge_key(), shared) for shared in shared_by_text.values())
@@ -427,10 +437,12 @@ def _build_repair(group: Sequence[_SharedRemedy]) -> Repair:
         fix_commands=tuple(dict.fromkeys(fix_commands)),
         by_hand=tuple(dict.fromkeys(manual_steps)),
         is_first=group[0].is_first,
+        # the sentence that names the machine on which `fix` must run
         fix_lead=_fix_host_line(merged.fix_host),
         is_alternative=any(remedy.is_alternative for remedy in remedies),
         is_last_resort=all(remedy.is_last_resort for remedy in remedies),
         calls_doctor=any(map(_calls_doctor, remedies)),
+        # only a remedy that changes a Kubernetes object has this note
         changes_object=SAME_IN_CHART in merged.notes,
         only_diagnoses=all(map(_only_diagnoses, remedies)),
     )
@@ -444,10 +456,13 @@ def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
     merged = group[0].remedy
     if len(group) == 1:
         return merged
+    # `alone` is set only if several findings share one restart; it is the remedy with its own restart
     shares_restart = merged.alone is not None
     if shares_restart:
         # the last remedy contains the restart that all share
         last = group[-1].remedy
+        # `without_restart` is the title of an edit before that restart. Without such an edit, the last remedy's
+        # procedure does everything
         is_whole_repair = not last.without_restart and last.procedure
         if is_whole_repair:
             return last
@@ -458,12 +473,14 @@ def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
     # a list of nodes in the title must not suggest that they may stop together
     may_list_nodes = merged.risk is Risk.SAFE or _is_edit_before_shared_restart(merged)
     if may_list_nodes and _have_same_parts(group, ignores_restart=shares_restart):
+        # empty if the titles differ in more than "on NODE"
         title_for_all_nodes = on_all(titles)
         if title_for_all_nodes:
             return replace(merged, title=title_for_all_nodes)
 
     same_for_others = _same_for_others(group, titles)
     if shares_restart:
+        # the other edits come before the restart, which is among the follow-ups
         return replace(merged, follow_ups=(same_for_others, *merged.follow_ups))
     return replace(merged, follow_ups=(*merged.follow_ups, same_for_others))
 
@@ -572,6 +589,9 @@ def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
 
     Return the shortened repairs, and the number of findings whose manual steps were omitted. The steps of one finding
     are shown completely or not at all, and those of the first finding are always shown.
+
+    ``_MAX_COMMANDS`` limits the total of manual commands. After the first omission, the steps of all later findings are
+    omitted too. Risky repairs and fallbacks stay whole and do not count.
     """
     shown: list[Repair] = []
     shown_length = 0
@@ -596,6 +616,7 @@ def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
         shown_length += short.length
         had_commands = repair.by_hand or repair.fix_commands
         has_commands = short.by_hand or short.fix_commands
+        # drop a repair only if the shortening has left none of its commands
         if has_commands or not had_commands:
             shown.append(short)
     return tuple(shown), omitted_count

@@ -43,10 +43,11 @@ class Writes(Struct, frozen=True):
 
 
 def writes_of(report: Report) -> Writes:
-    """Return what the report can state about the writes of clients.
+    """Return what the report can state about the writes of clients. The first case that applies decides.
 
-    Writes fail if a stream has no leader or no majority. They may fail if a finding suggests it.
-    They are said to work only after a complete diagnosis, and only for the streams whose leader confirms a majority.
+    Writes fail if a stream is stopped: it has no leader or no majority. They may fail if a finding suggests it. They
+    are unknown if a finding could block them, if no stream is known to be writable, or if the diagnosis is incomplete.
+    Otherwise they work, but only for the writable streams: those whose leader confirms a majority.
     """
     # clients do not write to mirrors
     streams = [stream for stream in report.overview.streams if not stream.is_mirror]
@@ -69,10 +70,12 @@ def writes_of(report: Report) -> Writes:
         return Writes(WriteOutcome.FAILS, text, tuple(stopped))
 
     down_nodes = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
+    # faults that can fail a write although its stream has a leader, such as a full disk
     blockers = _possible_blockers(faults, down_nodes)
     if any(map(_is_sign_of_failure, blockers)):
         clients = "some clients" if writable else "clients"
         return Writes(WriteOutcome.MAY_FAIL, f"{clients} may be unable to write")
+    # the user has selected only some checks, or not all checks have finished
     is_incomplete = report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED)
     if blockers or not writable or is_incomplete:
         return Writes(WriteOutcome.UNKNOWN)

@@ -88,6 +88,7 @@ def areas_of(report: Report) -> tuple[Area, ...]:
         if name in results_by_area:
             area = _area_row(name, results_by_area[name], faults_by_area.get(name, []), report, down)
             if name == "Load balancer":
+                # it passes only for the protocols that were tried through the load balancer
                 area = _load_balancer_row(area, results_by_area[name])
             areas.append(area)
     return tuple(areas)
@@ -100,6 +101,7 @@ def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
     """
     if area.state in {AreaState.WARNING, AreaState.FAILED}:
         return area
+    # the checks that connect through the load balancer; `_CONNECTIONS` has the protocol of each
     connection_checks = [result for result in results if result.code in _CONNECTIONS]
     working = [_CONNECTIONS[result.code] for result in connection_checks if result.status is Status.PASSED]
     untried = [result for result in connection_checks if result.status is Status.SKIPPED]
@@ -109,6 +111,8 @@ def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
     if not working:
         return _untried_load_balancer_row(area, results, untried)
 
+    # some protocols work, and others were not tried. The row passes only if the user merely gave nothing to try them
+    # with
     verb = "works" if len(working) == 1 else "work"
     working_text = f"{listing(working)} {verb}"
     prevented = [result for result in untried if _was_prevented(result)]
@@ -121,18 +125,22 @@ def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
 
 
 def _untried_load_balancer_row(area: Area, results: list[CheckResult], untried: list[CheckResult]) -> Area:
-    """Return the row of a load balancer through which no connection was made. Such a row never passes.
+    """Return the overview row of a load balancer through which no connection was made. Such a row never passes.
 
-    The row is optional if the user gave no load balancer at all: neither its file, nor an address to try.
+    ``area`` is the row so far, ``results`` are those of all its checks, and ``untried`` are the skipped checks that
+    would connect through it. The row is optional if the user gave no load balancer at all: neither its file, nor an
+    address to try.
     """
     was_nothing_requested = all(map(_was_not_requested, untried))
-    # Only the check of the file shows that a load balancer was given. The closed connections are read in any case
+    # LB001 reads the load balancer's file, so it shows whether one was given. Closed connections are read in any case
     file_checks = [result for result in results if result.code == "LB001"]
     is_file_not_given = any(result.status is Status.SKIPPED and is_optional(result) for result in file_checks)
     is_not_given = was_nothing_requested and is_file_not_given
     if area.state is AreaState.SKIPPED and was_nothing_requested:
+        # the row already says why it is skipped
         return replace(area, is_optional=area.is_optional or is_not_given)
 
+    # prefer a real failure as the reason, over input that was not given
     prevented = [result for result in untried if _was_prevented(result)]
     text = f"not tried: {main_reason(prevented or untried[:1])}"
     is_file_correct = area.state is AreaState.PASSED and any(result.status is Status.PASSED for result in file_checks)
@@ -180,6 +188,8 @@ def _area_row(
     """Return the row of an area from its findings, or else from the results of its checks.
 
     An area fails if it has an error and a root cause, or a crashed check. Mere symptoms make it a warning.
+
+    An area is a row of the report's overview, such as "Streams". A symptom is a finding that another one explains.
     """
     if not findings:
         crashed = [result for result in results if result.status is Status.CRASHED]
@@ -191,6 +201,7 @@ def _area_row(
     has_root_cause = any(reported.cause is None for reported in findings)
     state = AreaState.FAILED if has_error and has_root_cause else AreaState.WARNING
     if name == "Streams" and not has_root_cause:
+        # the streams only suffer from a fault elsewhere, so count them instead of repeating a finding
         degraded = degraded_streams(report.overview)
         if degraded:
             return Area(name, state, degraded.text, count=degraded.count)
@@ -200,18 +211,24 @@ def _area_row(
 
 
 def _area_without_findings(name: str, results: list[CheckResult], report: Report, down: frozenset[str]) -> Area:
-    """Return the row of an area without findings: a fact that was seen, or else why its checks were skipped."""
+    """Return the overview row of an area without findings, such as "Streams". ``down`` are the nodes that are down.
+
+    The row shows the first that applies: the number of muted findings; a fact that was seen, such as "35 streams, all
+    healthy"; why all or some of its checks were skipped; or that it has passed.
+    """
     muted_count = sum(area_of(muted.code) == name for muted in report.muted)
     if muted_count:
         return Area(name, AreaState.SKIPPED, f"{plural(muted_count, 'finding')} muted")
     skipped = [result for result in results if result.status is Status.SKIPPED]
+    # a check is optional if it needs something that was not given, such as a load balancer's configuration
     needed = [result for result in skipped if not is_optional(result)]
     # the report already explains the checks that were skipped for a node that is down
     unexplained = [result for result in needed if not is_skipped_for(result, down)]
 
-    # a fact about the area would hide that a check which the user selected was skipped
+    # if the user has selected the checks, a fact about the area would hide that one of them was skipped
     fact = None if report.is_narrowed and skipped else fact_of(name, report)
     if fact is not None:
+        # these checks lack evidence that was requested, so even a complete fact does not pass
         unproven = [result for result in unexplained if result.unproven]
         if fact.is_complete and unproven:
             return Area(
@@ -220,6 +237,7 @@ def _area_without_findings(name: str, results: list[CheckResult], report: Report
         state = AreaState.PASSED if fact.is_complete else AreaState.SKIPPED
         return Area(name, state, fact.text, count=fact.count)
 
+    # a skipped check can still have passed on some nodes
     was_nothing_checked = len(skipped) == len(results) and not any(result.passed_on for result in skipped)
     if was_nothing_checked:
         return Area(name, AreaState.SKIPPED, f"not checked: {main_reason(skipped)}", is_optional=not needed)
@@ -271,6 +289,9 @@ def _finding_text(name: str, findings: list[ReportedFinding], report: Report) ->
     """Return the text of an area with findings: the title of the main finding, and the number of the others.
 
     The main finding is the first root cause, or else the worst symptom. Nodes that are down take precedence.
+
+    An area is a row of the report's overview, such as "Nodes". A symptom is a finding that another one, its ``cause``,
+    explains.
     """
     down = down_nodes(report)
     if name == "Nodes" and down:

@@ -14,8 +14,11 @@ from symphony_doctor.reports._words import listing
 def change_lines(before: Report | None, now: Report) -> Iterator[str]:
     """Yield a line for each root cause that is new, resolved or of another severity, as `--watch` shows it.
 
-    The verdict follows if the cluster has become healthy, or if evidence was lost or regained.
-    Without an earlier report, the verdict is the only line.
+    The verdict follows if the cluster has become healthy, or if evidence was lost or regained. Without an earlier
+    report, the verdict is the only line.
+
+    `+` marks a new root cause, and `!` one whose severity has changed. A summary is a root cause that stands for
+    several findings.
     """
     time = datetime.fromtimestamp(now.generated_at, UTC).strftime("%H:%M:%S")
     if before is None:

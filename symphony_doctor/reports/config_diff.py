@@ -64,6 +64,7 @@ def unread_file_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[str]
             config = _config_of(node, file)
             if isinstance(config, Missing) and not (asked and config.state is State.NOT_ASKED):
                 yield f"{node.name}: {config.why}"
+        # the file was read, but some of its settings could not be resolved
         if isinstance(node.nats_config, Seen) and node.nats_config.value.unknown:
             yield f"{node.name}: {node.nats_config.value.unresolved.why}"
     for file in FILES:

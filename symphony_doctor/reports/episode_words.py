@@ -54,6 +54,9 @@ def effects_of(episode: Episode) -> list[str]:
     """Return what users noticed of an episode, the worst first: ``no writes for 65 s``.
 
     The list is empty if no node was absent and no write failed.
+
+    An episode is a period in the logs in which nodes were absent or writes failed. An outage or an episode is open if
+    it has not ended yet.
     """
     cut_off_nodes = dict.fromkeys(outage.node for outage in episode.outages if outage.scope is Scope.NODE)
     labels = {
@@ -153,6 +156,7 @@ def summary_words(timeline: Timeline) -> str:
 
     If there are none, say so. But return an empty string instead while a node is still absent.
     """
+    # a lane is the history of one node, and its gaps are the periods that no log covers
     whole_period = (timeline.since, timeline.until)
     if all(whole_period in timeline.gaps(lane) for lane in timeline.lanes):
         return "No log covers this period"

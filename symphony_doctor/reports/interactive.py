@@ -14,7 +14,10 @@ def for_terminal(report: Report) -> Report:
     """Remove the permit options from each offered `fix`, because at a terminal `fix` asks for confirmation instead.
 
     A report on bundles stays the same: its commands are for another person, who may use a script.
+
+    A permit is an option that allows a risk in advance, such as a restart.
     """
+    # only a report on bundles has an origin
     if report.origin is not None:
         return report
     findings = []

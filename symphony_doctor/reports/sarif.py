@@ -44,6 +44,7 @@ def to_sarif(report: Report) -> str:
     places = chain.from_iterable(
         _places(reported.finding, config_paths) for reported in (*report.findings, *report.muted)
     )
+    # for each node, the directory that the paths of its files are written relative to
     base_directories = _base_directories(places)
     run: _Object = {
         "tool": {
@@ -184,6 +185,9 @@ def _places(finding: Finding, config_paths: Mapping[str, str]) -> list[_Place]:
     """Return the places in files that the evidence of a finding names.
 
     If there is none, return the first line of a node's nats.config: GitHub refuses a result without a file.
+
+    Each place is a pair: the source of the evidence, usually a node, and a match with the groups path, line and column.
+    ``config_paths`` has the path of nats.config by node.
     """
     evidence_places = dict.fromkeys((entry.source, _precise_place(entry)) for entry in finding.evidence)
     file_places = [(source, where) for source, where in evidence_places if _is_file(source, where, config_paths)]
@@ -210,7 +214,11 @@ def _is_file(source: str, where: str, config_paths: Mapping[str, str]) -> bool:
 
 
 def _location(source: str, place: re.Match[str], bases: Mapping[str, str]) -> _Object:
-    """Return a place in a file. A relative path has no base: code hosts look for it in the repository."""
+    """Return the SARIF location of a ``place``, a match with the groups path, line and column.
+
+    An absolute path is written relative to the base directory of its ``source``, the node that has the file. A relative
+    path gets no base: code hosts look for it in the repository.
+    """
     path = place["path"]
     artifact = {"uri": _uri_path(posixpath.normpath(path))}
     if path.startswith("/"):

@@ -25,6 +25,7 @@ def stopping_lines(prediction: Stopping, size: int) -> Iterator[str]:
         return
     answer = "Unknown" if prediction.is_safe else "No"
     yield f"{answer}: do not stop {listing(prediction.nodes)} now."
+    # a refusal either lists items, such as streams, or is a single sentence
     for refusal in objections(prediction):
         if refusal.items:
             yield f"- {refusal.text}:"

@@ -65,6 +65,7 @@ def read_bundle(path: Path, visit: Visit | None = None) -> Bundle:
         manifest, snapshot = open_bundle(path, partial(_decode_snapshot, status.st_size), visit)
     except BundleError as error:
         raise InputError(f"cannot read the bundle {path}: {error}") from None
+    # secrets are stored as fingerprints, which can be compared only if they were made with the same key
     observations = tuple(
         _with_fingerprint_key(observation, manifest.fingerprints) for observation in snapshot.observations
     )
@@ -108,6 +109,9 @@ def merged(bundles: Iterable[Bundle]) -> Snapshot:
 
     ``network`` is set if any bundle queried the network. ``credentials`` is set if any bundle did so with credentials,
     because such a query reaches every server. The earlier sample comes from the newest bundle.
+
+    A bundle is a file with the recorded evidence of a run. Its earlier sample is the first of two readings, which
+    checks compare with the second.
     """
     bundles = tuple(bundles)
     _refuse_duplicate_nodes(bundles)

@@ -72,9 +72,12 @@ class Walker:
         node. The result is then the most informative attempt, with the number of failures.
         """
         path = _new_path(target)
+        # it is known beforehand why the address cannot be tested
         if target.obstacle is not None:
             return replace(path, failure=target.obstacle)
         earlier_greeting = self._greetings.get(target.endpoint.authority)
+        # a server advertises this address. An earlier greeting counts, unless it came through SSH, which clients cannot
+        # use
         if target.source is PathSource.ADVERTISED and earlier_greeting and not _is_blocked(target):
             # this run has already connected to the address in the way that clients do
             return replace(path, stage=Stage.GREETING, greeting=earlier_greeting)
@@ -84,6 +87,7 @@ class Walker:
 
         attempts = list(await asyncio.gather(*(self._attempt(target, deadline) for _ in range(ATTEMPTS))))
         if not any(map(_has_failed, attempts)):
+            # the attempts do not verify the certificate or log in; that is done once, if all have succeeded
             attempts[0] = await self._verify_and_log_in(target, attempts[0])
         failed = [attempt for attempt in attempts if _has_failed(attempt)]
         # a failure after connecting is more informative than an unreachable address
@@ -99,7 +103,8 @@ class Walker:
         The certificate is not verified here, because a server logs each handshake that a client rejects.
         """
         visited = {target.endpoint}
-        # the WebSocket port of a node is for browsers, which have no client certificate
+        # neither context verifies. The first has no client certificate, like the browsers that use a node's WebSocket
+        # port
         context = presented.unverified_context(None) if target.source is PathSource.NODE else self._unverified
         while True:
             channel = self._channel(target, context)
@@ -126,13 +131,16 @@ class Walker:
 
         Return the path with the result: an untrusted certificate, a failed login, or a successful one. Return it
         unchanged if there is nothing more to test.
+
+        A path is one way on which clients reach the cluster. The first connection did not verify the certificate.
         """
         certificate = path.certificate.value if isinstance(path.certificate, Seen) else None
+        # a login is possible only if a NATS server has greeted on this path
         user = self._user if path.greeting is not None else None
         has_tls = certificate is not None
         if certificate is not None and not certificate.is_valid_for(path.host):
             return path  # the verification would fail for a reason that is already known
-        # on the NATS port it is the server that would log a rejected handshake, so only a login is worth that
+        # a failed verification on the NATS port would put an error in the server's log, so do it there only for a login
         is_worth_verifying = has_tls and path.protocol is not Protocol.NATS
         if user is None and not is_worth_verifying:
             return path
@@ -157,6 +165,7 @@ class Walker:
             return path  # the other attempts have passed the earlier stages
         finally:
             channel.close()
+        # the last stage without a failure: the login has succeeded
         return replace(path, stage=Stage.LOGIN)
 
     def _channel(self, target: Target, context: ssl.SSLContext) -> Channel:
@@ -194,9 +203,11 @@ class Walker:
             failure=failure,
             failures=int(failure is not None),
             status=response.status if response else None,
+            # a NATS server sets this header; a proxy's own response lacks it
             is_from_server=response is not None and "sec-websocket-version" in response.headers,
             greeting=greeting,
             offers_tls=channel.info is not None and channel.info.tls_available,
+            # the server is not a node of this cluster
             is_foreign=greeting is not None and self._is_foreign(greeting),
         )
 
@@ -308,16 +319,19 @@ def _has_failed(path: ClientPath) -> bool:
 
 def is_valid_everywhere(user: Credentials) -> bool:
     """Tell whether a user has a JWT that no server refuses for its address or its kind of connection."""
+    # the callbacks with which nats-py logs in; none without a JWT
     signer = sign_in(user)
     if not signer:
         return False
     try:
+        # the claims are the second of the three parts of a JWT, in base64 without padding
         payload = signer["user_jwt_cb"]().split(b".")[1]
         claims = json.loads(base64.urlsafe_b64decode(payload + b"=="))["nats"]
     except (OSError, ValueError, LookupError):
         return False
     restricting_claims = ["src", "allowed_connection_types", "proxy_required"]
     if not user.made:
-        # a signing key can impose the same limits, unless the doctor has made the user from a seed
+        # `issuer_account` means that a signing key has signed the user, and such a key can impose the same limits. That
+        # does not apply to a user that the doctor has made from a seed
         restricting_claims.append("issuer_account")
     return isinstance(claims, dict) and not any(map(claims.get, restricting_claims))

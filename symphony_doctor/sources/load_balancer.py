@@ -121,6 +121,8 @@ class _Includes:
 
         An empty directory includes nothing. A directory that cannot be listed raises ``FileNotFoundError``: it was not
         copied or may not be read, so its files are unknown.
+
+        ``candidates`` are the absolute paths that the ``pattern`` may stand for.
         """
         for candidate in candidates:
             names = sorted(islice(glob.iglob(str(candidate)), MAX_FILES + 1))  # noqa: PTH207 - as nginx does
@@ -130,6 +132,7 @@ class _Includes:
                 for name in names:
                     yield name, self._read_included(Path(name))
                 return
+        # a directory of modules forwards nothing, so it does not matter if its files are unknown
         only_loads_modules = Path(pattern).parent.name in _MODULES
         if not only_loads_modules and not any(_can_list(candidate.parent) for candidate in candidates):
             raise FileNotFoundError(pattern)

@@ -210,7 +210,11 @@ class StreamInfo(Replicated, frozen=True):
         }
 
     def as_copy(self, sender: str = "") -> StreamCopy:
-        """Convert the stream with its durable consumers to the ledger's type."""
+        """Convert the stream with its durable consumers to the ledger's type.
+
+        The ledger records streams before a change, to show later that nothing was lost. ``sender`` is the name of the
+        server that has reported the stream.
+        """
         leader, members = self.servers(sender)
         consumers = tuple(consumer.as_copy(sender) for consumer in self.consumer_detail if is_durable(consumer.config))
         return StreamCopy(
@@ -222,9 +226,9 @@ class StreamInfo(Replicated, frozen=True):
             self.state.last_seq,
             leader,
             members,
-            self.silent,
+            self.silent,  # the seconds since the last contact with each origin of a mirror or source
             consumers,
-            self.state.span,
+            self.state.span,  # the seconds between its first and its last message
         )
 
 

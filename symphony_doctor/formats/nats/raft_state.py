@@ -172,8 +172,11 @@ def newest_snapshot(names: Iterable[str]) -> tuple[int, str]:
 def records(block: bytes) -> Iterator[Record]:
     """Yield each message in a block of a Raft log, without verifying checksums. Tombstones are skipped.
 
-    Stops where the rest is not a record: a running server appends to the last block. An encrypted or compressed
-    block yields nothing.
+    Stops where the rest is not a record: a running server appends to the last block. An encrypted or compressed block
+    yields nothing.
+
+    A record is a head, the subject, the size of the headers if there are any, the content, and a checksum. An erased
+    message is yielded without content. A tombstone only marks another message as deleted.
     """
     offset = 0
     block_size = len(block)
@@ -344,6 +347,7 @@ def _assignment(stream: _Stream, read_config: ReadConfig | None) -> Assignment:
         is_mirror=config.mirror is not None,
         config=read_config(bytes(stream.stream), config.name, account) if read_config is not None else None,
         raft_group=group.name,
+        # those that lose their quorum if one peer fails
         narrow_consumers=tuple(_narrow_consumers(consumers)),
         cluster=intern(group.cluster),
         created_at=_unix_seconds(stream.created) if len(peers) == 1 else 0.0,
@@ -398,7 +402,12 @@ def _update_stream(streams: _Assignments, stream: Assignment, *, is_removed: boo
 
 
 def _update_consumer(streams: _Assignments, consumer: _Consumer, *, is_removed: bool) -> None:
-    """Add, replace or remove a consumer in its stream's lists of durable consumers and of those with few replicas."""
+    """Add, replace or remove a consumer in the assignment of its stream; do nothing if the stream is unknown.
+
+    The assignment has two lists: the names of the durable consumers, and the "narrow" consumers, which have so few
+    replicas that they lose their quorum if one peer fails. The consumer is dropped from both, and then added where it
+    belongs.
+    """
     key = _account(consumer.client), consumer.stream
     stream = streams.get(key)
     if stream is None:

@@ -47,8 +47,8 @@ def parse(raw: bytes, file: str, fingerprint: Fingerprint) -> StreamConfig:
     if not isinstance(value, dict):
         if _is_encrypted(raw):
             raise EncryptedMetaError(Position(file, 1, 1), "a stream's configuration", "an encrypted one")
+        # msgspec does not say where the fault is. The next two calls are made only to raise an error with its position
         text, _ = json_places.text_of(raw, file)
-        # The slower parser raises an error with the position of the fault.
         json_places.leaves(text, file)
         _fail(file, "a stream's configuration as a JSON object", "something else")
     try:
@@ -66,10 +66,12 @@ def canonical(config: dict[str, Any], fingerprint: Fingerprint) -> tuple[tuple[s
     settings: list[tuple[str, str]] = []
     for key, value in config.items():
         if key == "subjects":
+            # `flatten` appends the pairs to the list that it gets
             subjects: list[tuple[str, str]] = []
             flatten(value, key, subjects)
             name = own_name(str(config.get("name", "")))
             settings += [(path, _with_own_name(subject, name)) for path, subject in subjects]
+        # a field that is not known to be harmless can contain a secret
         elif key not in _HARMLESS_FIELDS:
             flatten(masked_text(value, fingerprint), key[:_MAX_PATH_CHARACTERS], settings)
         elif key != "name":
@@ -114,6 +116,7 @@ def masked_text(value: object, fingerprint: Fingerprint, names: tuple[str, ...] 
     if isinstance(value, list):
         return [masked_text(part, fingerprint, names) for part in value]
     text = value if isinstance(value, str) else json.dumps(value)
+    # None: no shape of the value is allowed, so all of it is masked
     shown_text, _ = harmless.shown(None, text, fingerprint, names=names)
     return shown_text
 

@@ -46,6 +46,7 @@ def policies(blocks: Sequence[Line], file: str, redact: Callable[[str], str]) ->
     for block in blocks:
         for line in block.block or ():
             if line.name == "import" and not headers:
+                # the imported file is not known, and may set a policy
                 headers.append(content_policy.unknown(f"{file}:{line.number}", "an import"))
             elif line.name in {"header", "header_down"}:
                 headers = _after_header_directive(headers, line, file, redact)
@@ -59,6 +60,9 @@ def _after_header_directive(
     """Return the policy headers of a response after a ``header`` or ``header_down`` directive has changed them.
 
     A field with the prefix ``+`` adds a header, and one with ``?`` sets a default. Any other replaces the headers.
+
+    ``headers`` are the Content-Security-Policy headers so far. A matcher before the field limits the directive to some
+    requests: it is a path, `*` for all, or the `@name` of a condition.
     """
     matcher = directive.first_argument if directive.first_argument.startswith(("/", "@", "*")) else ""
     if matcher.startswith("/") and matcher not in {"/", "/*"}:
@@ -70,6 +74,7 @@ def _after_header_directive(
             continue
         where = f"{file}:{field.number}"
         values = field.words[1:]
+        # two values are a search and a replacement. Their result is unknown, like that of a named matcher
         is_conditional = matcher.startswith("@") or len(values) > 1
         is_unneeded_default = field.name.startswith("?") and bool(headers)
         if is_conditional:

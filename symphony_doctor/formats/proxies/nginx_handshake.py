@@ -45,6 +45,7 @@ class Level(Struct, frozen=True):
             if directive.name == "proxy_http_version":
                 level = replace(level, version=_require_arguments(directive, 1))
             elif directive.name == "include":
+                # an include that is still in the tree names a missing file, which may set anything
                 level = replace(level, missing=directive)
             elif directive.name == "proxy_set_header":
                 name, _ = _require_arguments(directive, 2).arguments
@@ -60,6 +61,9 @@ def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]
 
     A handshake needs HTTP/1.1 and the headers Upgrade and Connection, which nginx drops by default. The result is
     unknown if a missing include may correct the faults, or if there are none but the value of a header is unknown.
+
+    ``level`` has the settings in effect at that place, and ``maps`` resolves the variables of nginx's ``map`` blocks.
+    ``redact`` masks secrets in the texts that are quoted.
     """
     blockers = list(_version_blockers(level.version, where, redact))
     undecided: Missing | None = None
@@ -69,6 +73,7 @@ def obstacles(level: Level, where: str, maps: Maps, redact: Callable[[str], str]
             blockers.append(Obstacle(where, expected, _why_absent(name, level)))
             continue
         written_name, written_value = header.arguments
+        # the value that the header gets during a handshake; None if it is unknown
         value = maps.in_handshake(written_value)
         shown_value = redact(header_value(written_value)) or EMPTY
         shown = f"proxy_set_header {written_name} {shown_value}"

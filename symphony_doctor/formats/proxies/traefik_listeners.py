@@ -61,6 +61,9 @@ def entrance(
     """Return the listeners of a router, and a URL path that its rule accepts.
 
     The path is ``None`` for TCP, and if none is certain. ``points`` are all known entry points, by name.
+
+    An entry point is a port on which Traefik listens. The router has one listener for each entry point that it uses.
+    The matchers are the parts of its rule, such as `Host(...)`. TLS "ends" where Traefik decrypts the connection.
     """
     matchers = _matchers(router.get("rule"))
     names = host_names(_arguments_of(matchers, {"Host", "HostSNI"}), redact)

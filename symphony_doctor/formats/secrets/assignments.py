@@ -122,25 +122,29 @@ def assigned(text: str) -> Iterator[Place]:
     """Yield the spans of the values that follow names of secrets, such as ``password=``, in order and disjoint."""
     searched_until = 0
     for word_start, word_end in _secret_words(text):
+        # skip a word inside a secret or a name that is already handled
         if word_start < searched_until:
             continue
-        # no value follows a line break, and after a comma only that of a header
-        if text.startswith((",", "\n"), word_end) and name_kind(text[word_start:word_end]) < NameKind.HEADER:
+        # after a comma or a line break, only the name of a header (Authorization, Cookie) can have a value
+        is_at_end_of_item = text.startswith((",", "\n"), word_end)
+        if is_at_end_of_item and name_kind(text[word_start:word_end]) < NameKind.HEADER:
             continue
         name_start, name_limit = _whole_name(text, word_start, word_end)
         name = text[name_start:name_limit].rstrip(".-")
         name_end = name_start + len(name)
         # a public key can contain the name of a secret by chance
         kind = name_kind(_PUBLIC_KEY.sub("", name))
+        # skip a name that is harmless after all, or only part of something else
         if (
             kind is NameKind.HARMLESS
-            or _END_OF_KEY.fullmatch(text, max(0, name_start - 1), name_end)
-            or _is_mask_at(text, word_start)
+            or _END_OF_KEY.fullmatch(text, max(0, name_start - 1), name_end)  # the end of a shortened public key
+            or _is_mask_at(text, word_start)  # the word of the doctor's own mask `secret:...`
             or _in_random_run(text, name_start, name_limit)
         ):
             searched_until = word_end
             continue
         for start, end in _values_after_name(text, name_start, name_end, name, kind):
+            # omit a value that is empty, overlaps the previous one, or is a mask that was cut off
             if searched_until <= start < end and _CUT_MASK.match(text, start) is None:
                 yield start, end
                 searched_until = end
@@ -177,6 +181,7 @@ def _secret_words(text: str) -> Iterator[Place]:
 
     A long text repeats few words, so its distinct words are classified first, and only the suspicious ones are located.
     """
+    # `name_kind` is false (HARMLESS) for a word that suggests no secret
     suspicious_words = [word for word in _distinct_words(text) if name_kind(word)]
     if len(suspicious_words) > _MAX_WORDS:
         # one pass over the text is faster than a search for each word
@@ -244,7 +249,8 @@ def _header_values(text: str, name_start: int, name_end: int, name: str, kind: N
     separator = _HEADER_SEPARATOR.match(text, name_end)
     if separator is None:
         return
-    # a comma separates name and value only in a pair: ('Authorization', 'Basic ...')
+    # a comma separates name and value only in a pair, whose bracket stands before the name's quote: ('Authorization',
+    # 'Basic ...')
     is_in_pair = text[name_start - 2 : name_start - 1] in {"(", "["}
     if separator["sign"] == "," and not is_in_pair:
         return
@@ -259,9 +265,13 @@ def _header_values(text: str, name_start: int, name_end: int, name: str, kind: N
 def _assigned_values(
     text: str, name_start: int, separator: re.Match[str], name: str, kind: NameKind
 ) -> Iterator[Place]:
-    """Yield the secrets after a name and a sign such as `=` or `:`: one value, or those of a list or a map."""
+    """Yield the secrets after a name and a sign such as `=` or `:`: one value, or those of a list or a map.
+
+    ``separator`` is the match of the sign, and ``kind`` says how strongly the name suggests a secret.
+    """
     value_start = separator.end()
     if _STRUCTURE.match(text, value_start):
+        # a weak name such as `key` is not enough to suspect the items of a list or a map
         if kind >= NameKind.SECRET:
             yield from _values_in_structure(text, value_start, kind)
         return
@@ -368,6 +378,7 @@ def _values_in_structure(text: str, offset: int, kind: NameKind) -> Iterator[Pla
     and digits. The search ends at the first item that is not a quoted text.
     """
     is_map = text[offset] == "{"
+    # skip the bracket and the blanks after it
     opening = _STRUCTURE.match(text, offset)
     offset = opening.end() if opening is not None else offset + 1
     while True:
@@ -421,6 +432,7 @@ def _quoted_value(text: str, offset: int) -> Place | None:
             backslashes += 1
         if backslashes < opening_backslashes:
             return start, end - backslashes  # the enclosing string ends before this one is closed
+        # this quote closes the value if all further backslashes before it are backslashes of the value itself
         if (backslashes - opening_backslashes) % escaped_backslash_size == 0:
             return start, end - opening_backslashes
         end = text.find(quote, end + 1, limit)  # this quote is a part of the value
@@ -437,7 +449,11 @@ def _value_at(text: str, offset: int) -> Place | None:
 
 
 def _header_credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
-    """Yield the credentials after the scheme of an `Authorization`, or the whole value if it has no scheme."""
+    """Yield the credentials after the scheme of an `Authorization`, or the whole value if it has no scheme.
+
+    In `Bearer abc`, the scheme is `Bearer` and the credentials are `abc`. ``separator`` is the match of the sign after
+    the header's name. A sentence, as in `Authorization: failed for this user`, is not a secret.
+    """
     place = _quoted_value(text, separator.end())
     if place is None:
         unquoted = _HEADER_VALUE.match(text, separator.end())
@@ -451,11 +467,13 @@ def _header_credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
     first_word, _, rest = value.partition(" ")
     may_have_scheme = rest.strip() and re.fullmatch(r"[A-Za-z][\w-]*", first_word)
     if may_have_scheme:
+        # the first word is not a known scheme, and only lower-case words follow
         is_sentence = not _SCHEME.match(first_word) and rest.replace(" ", "").isalpha() and rest.islower()
         if is_sentence:
             return
         value = rest.lstrip()
         start = end - len(value)
+    # a scheme alone, such as `Bearer`, has no credentials
     if not _is_harmless(value, NameKind.SECRET) and not _SCHEME.match(value):
         yield start, end
 
@@ -487,6 +505,7 @@ def _is_harmless(value: str, kind: NameKind) -> bool:
 
     Harmless are the doctor's own masks, placeholders such as `${VAR}`, words about a secret's state, and paths.
     """
+    # a mask of the doctor, also one that was cut off, or a value that was shortened
     is_masked = _MASK.search(value) or _CUT_MASK.match(value) or _CUT_VALUE.fullmatch(value)
     if not value or is_masked or _CONSTANTS.fullmatch(value):
         return True

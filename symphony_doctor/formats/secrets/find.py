@@ -128,6 +128,7 @@ def find(text: str) -> tuple[SecretSpan, ...]:
     """
     if _SHORT_WORD.fullmatch(text) is not None:
         return ()
+    # a mask is a fingerprint `secret:...` that has already replaced a secret
     masks = [match.span() for match in FINGERPRINT.finditer(text)] if "secret:" in text else []
     candidates = [*_candidates(text), *_in_escaped_text(text)]
     # The longer of two secrets that start together comes first.
@@ -135,9 +136,11 @@ def find(text: str) -> tuple[SecretSpan, ...]:
     spans: list[SecretSpan] = []
     for span in candidates:
         previous = spans[-1] if spans else None
+        # a seed can end in a name such as PWD by chance. If only `=` or `:` follows it, the next value is not a secret
         if previous and previous.kind is SecretKind.SEED and _AFTER_NAME.fullmatch(text, previous.end, span.start):
-            continue  # the end of the seed matched the name of a secret by chance
+            continue
         if previous and span.start < previous.end:
+            # the spans overlap: extend the previous one
             if span.end > previous.end:
                 spans[-1] = SecretSpan(previous.start, span.end, previous.kind)
         elif span.start < span.end and not _overlaps_mask(span, masks):
@@ -203,6 +206,7 @@ def _keys(text: str) -> Iterator[SecretSpan]:
 
 def _candidates(text: str) -> Iterator[SecretSpan]:
     """Yield the results of all searches for secrets, unordered and possibly overlapping."""
+    # nkey seeds and PEM private keys
     yield from _keys(text)
     public_jwts = []
     for token in jwts(text):
@@ -212,6 +216,7 @@ def _candidates(text: str) -> Iterator[SecretSpan]:
             yield SecretSpan(*token.span(), SecretKind.TOKEN)
     if "://" in text:
         yield from _in_urls(text)
+    # a quick test for "Bearer", "bearer" and "BEARER", before the slower search
     if "earer" in text or "EARER" in text:
         yield from _bearers(text)
     yield from _by_form_and_name(text, public_jwts)
@@ -238,6 +243,7 @@ def _by_form_and_name(text: str, public_jwts: list[tuple[int, int]]) -> Iterator
 
     ``public_jwts`` are the spans of the JWTs of operators and accounts, which look random but are not secret.
     """
+    # the distinct long sequences of letters and digits, found once for three of the searches
     long_runs = runs(text.encode("utf-8", "replace"))
     for places, kind in (
         (secret_formats.hashes(text), SecretKind.PASSWORD_HASH),
@@ -250,6 +256,7 @@ def _by_form_and_name(text: str, public_jwts: list[tuple[int, int]]) -> Iterator
         for start, end in places:
             if not is_public(text[start:end]):
                 yield SecretSpan(start, end, kind)
+    # base64 whose decoded text contains a secret
     yield from encoded(text, long_runs)
 
 
@@ -265,7 +272,8 @@ def _in_escaped_text(text: str, search: Callable[[str], Iterator[SecretSpan]] = 
         start = unescaped.original_offset(span.start)
         end = unescaped.original_offset(span.end)
         secret = unescaped.text[span.start : span.end]
-        # the span carries the unescaped secret only if that is exact, and differs from the original
+        # attach the unescaped secret only if it differs from the original text, and is exact: `_UNPRINTABLE` is a
+        # replacement character
         is_plain_useful = _UNPRINTABLE not in secret and secret != text[start:end]
         yield SecretSpan(start, end, span.kind, secret if is_plain_useful else None)
 
@@ -277,14 +285,19 @@ class _UnescapedLines:
     """Those lines of a text that have escapes, with the escapes replaced. The other lines need no second search."""
 
     def __init__(self, original: str) -> None:
-        """Build ``text``. After each escape and each omitted line, note which offset of the original it has reached."""
+        """Build ``text`` from only those lines of ``original`` that have escapes, with each escape replaced.
+
+        To translate positions back, ``_offsets`` and ``_original_offsets`` record pairs of corresponding offsets in the
+        two texts: one after each escape, and one after each jump over omitted lines.
+        """
         parts: list[str] = []
-        size = 0
-        copied_until = 0
+        size = 0  # the total length of the parts
+        copied_until = 0  # an offset in the original
         self._offsets = [0]
         self._original_offsets = [0]
         for escape in _ESCAPE.finditer(original):
             line_start = original.rfind("\n", copied_until, escape.start()) + 1
+            # 0 means that no line break lies between the previous escape and this one
             if line_start > 0:
                 # finish the line of the previous escape, if any, and jump to the line of this one
                 if parts:
@@ -439,13 +452,17 @@ def is_secret(names: tuple[str, ...], value: str) -> bool:
 
     False does not mean that the value may be shown: see `harmless`. Use `find` for a value that only contains a secret,
     such as a URL with a password.
+
+    ``names`` is the key path of the value, such as ``("oidc", "client_secret")``.
     """
     if not value or is_public(value):
         return False
     if sounds_secret(names):
         return not _is_path(value)
+    # a mix of lower case, upper case, digits and punctuation is a typical password
     if _PASSWORD.fullmatch(value):
         return True
+    # a key has only the characters of base64
     may_be_key = _OPAQUE.fullmatch(value) and not _UUID.fullmatch(value) and not _is_path(value)
     if not may_be_key:
         return False

@@ -109,21 +109,26 @@ _WRAPPED: Final = lazy_pattern(r"(?i:(url\(\s*\"?))(.*?)(\"?\s*\))")
 def shown(rule: Rule, text: str, fingerprint: Fingerprint, *, names: tuple[str, ...] = ()) -> tuple[str, bool]:
     """Return the text to display for a value, and whether any of it is masked.
 
-    The whole value is masked unless it has the shape that its allowlist ``rule`` expects. Even then, the secrets in an
-    address or in free text are masked. `names` is the value's key path. If the path or the value suggests a secret,
-    documents are searched for the value.
+    The whole value is masked unless it has the shape, such as a port or a path, that its allowlist ``rule`` expects.
+    Even then, the secrets in an address or in free text are masked. ``names`` is the value's key path.
+
+    ``fingerprint`` returns the mask for a secret. If the path or the value suggests a secret, it also registers the
+    value, so that documents are searched for it.
     """
     if not text or secret_values.is_public(text):
         return text, False
+    # a rule for a block of settings can allow one shape for a single value in place of the block
     shape = rule.plain if isinstance(rule, Block) else rule
     if shape is None or not _pattern(shape).fullmatch(text):
         return masked(text, fingerprint, names), True
+    # shapes such as a number or a flag cannot hold a real secret
     if shape in _RESTRICTIVE_SHAPES or _TOO_SHORT_FOR_SECRET.fullmatch(text):
         return text, False
     if shape in {Shape.ADDRESS, Shape.PLACE}:
         address = _masked_address(text, fingerprint)
         return address, address != text
     parts = re.split(r"[/\\]", text) if shape is Shape.PATH else [text]
+    # an identifier looks random by nature; in any other shape, a random part is taken for a secret
     may_be_random = shape is Shape.IDENTIFIER
     if not may_be_random and any(map(secret_values.is_random, parts)):
         return fingerprint(text), True
@@ -182,6 +187,7 @@ def _masked_address(text: str, fingerprint: Fingerprint) -> str:
         # this call registers the password, so that documents are searched for it; a user without one is a token
         _, _, password = login.partition(":")
         fingerprint(password or login)
+        # the mask stands for the whole login; `Unlisted` keeps that text from being registered too
         parts.append(f"{fingerprint(Unlisted(login))}@")
     parts.append(_mask_random_segments(match["place"], fingerprint))
     separator = match["query"][:1]  # ? or #

@@ -200,6 +200,7 @@ def options(text: str) -> Iterator[Place]:
     if _OPTIONS.search(text) is None:
         return  # this quick search rules out most texts
     for match in _OPTION.finditer(text):
+        # the value is in one of three groups of the pattern, depending on its quotes
         quoting = next(name for name in ("double", "single", "bare") if match[name] is not None)
         value = match[quoting]
         start, end = match.span(quoting)
@@ -208,6 +209,7 @@ def options(text: str) -> Iterator[Place]:
             if password := _password_after_user(flag, value):
                 yield end - len(password), end
             continue
+        # the text before the option on the same line, which names the program
         _, _, command = text[max(0, match.start() - _MAX_COMMAND_CHARACTERS) : match.start()].rpartition("\n")
         if _takes_password(command, flag, match["gap"], value):
             yield start, end
@@ -229,13 +231,15 @@ def _takes_password(command: str, flag: str, gap: str, value: str) -> bool:
     """
     if value.startswith(("-", "$", "%")):
         return False  # another option, or a variable
+    # such as `mysql -p` or `redis-cli -a`
     if _PROGRAMS_BY_FLAG[flag].search(command) is not None:
         return True
+    # for other programs, `-w` and `-a` never count, nor does a value that is attached to its flag, as in `-print`
     if flag in "wa" or not gap:
         return False
     has_user = _NAMED_USER.search(command) is not None
     if _PROGRAMS_WITHOUT_PASSWORD.search(command) is not None or _PATH_OR_PORT.fullmatch(value):
-        # `-p 4222` is a port, unless a user stands before it
+        # for programs such as ssh, and for a path or a port, only digits after a user count: `-u admin -p 1234`
         return flag == "p" and value.isdigit() and has_user
     has_digit_or_sign = any(not character.isalpha() and character not in "-_" for character in value)
     return has_user or (any(map(str.isalpha, value)) and has_digit_or_sign)
@@ -263,6 +267,7 @@ def random_runs(text: str, runs: Iterable[bytes], public: Iterable[Place]) -> It
     public_spans = iter(sorted((*public, *(match.span() for match in _PUBLIC.finditer(text)))))
     beyond_text = len(text), len(text)
     public_start, public_end = next(public_spans, beyond_text)
+    # a second pass finds where the random texts stand
     for match in _RUN.finditer(text):
         run = match[0]
         if run.rstrip("=") not in random_texts:
@@ -270,6 +275,7 @@ def random_runs(text: str, runs: Iterable[bytes], public: Iterable[Place]) -> It
         # both are in the order of the text, so skip the public spans that end before this run
         while public_end <= match.start():
             public_start, public_end = next(public_spans, beyond_text)
+        # no public span overlaps this run
         if public_start >= match.end():
             # of a key in a URL or a path, omit the folders before it and the file after it
             start = match.end() - len(_FOLDERS.sub("", run))

@@ -177,6 +177,7 @@ def _compose_loader() -> type[SafeLoader]:
         yaml_implicit_resolvers = {  # noqa: RUF012 - as in PyYAML
             "<": [("tag:yaml.org,2002:merge", re.compile("<<"))],
             **{first: [("tag:yaml.org,2002:null", _NULL)] for first in ("~", "n", "N", "")},
+            # truth values and numbers get a tag of the doctor's own, whose constructor below turns them into text
             **{first: [("!plain", _NOT_TEXT)] for first in "+-.0123456789tTfF"},
         }
 
@@ -202,6 +203,7 @@ def _unquoted_scalar(text: str) -> str:
         return f"{sign}{int(digits, base)}"
     if digits.isdigit() and not digits.startswith("0"):
         return f"{sign}{digits}"
+    # any other number is read as a float, and written in its shortest decimal form: 1.50 becomes 1.5
     value = float(digits)
     is_written_without_exponent = value == 0 or 1e-4 <= value < 1e21  # noqa: PLR2004
     if not is_written_without_exponent:
@@ -235,6 +237,8 @@ def _merge(base: dict[str, Any], later: dict[str, Any], depth: int = 0, *, nulls
 
     ``!reset`` removes a key. A key without a value keeps the earlier value, unless it is the command or ``nulls`` is
     set: in ``environment``, a name without a value has a meaning of its own.
+
+    ``depth`` is the nesting of this part in the document, which is limited.
     """
     merged = dict(base)
     for key, value in later.items():
@@ -252,9 +256,11 @@ def _merge_value(key: str, earlier: object, later: object, depth: int) -> object
     Mappings are merged by key, and lists are appended. A scalar, a command and a value with ``!override`` replace the
     earlier value.
     """
+    # the two `_Override` classes are values with the tag `!override`
     if isinstance(later, _OverrideList):
         return later
-    # these keys can be written in two forms, and both values need the same one
+    # both values need the same form: `environment` and `labels` can be a mapping or a list of NAME=VALUE, and
+    # `env_file` can be one file or a list
     if key in _PAIR_KEYS:
         earlier = _as_mapping(earlier)
         later = _as_mapping(later)
@@ -264,6 +270,7 @@ def _merge_value(key: str, earlier: object, later: object, depth: int) -> object
     if isinstance(later, _OverrideMapping):
         return later
     if isinstance(earlier, dict) and isinstance(later, dict) and depth < _MAX_MERGE_DEPTH:
+        # in `environment`, a name without a value has a meaning of its own, so it replaces the earlier value
         return _merge(earlier, later, depth + 1, nulls=key == "environment")
     if isinstance(earlier, list) and isinstance(later, list) and key not in _COMMAND_KEYS:
         return [*earlier, *later]
@@ -361,6 +368,8 @@ def _load_referenced(
 
     Paths in these files are relative to ``folder``; in the result they are relative to the project. ``own_variables``
     apply only to these files, so they are replaced at once. Return ``None`` if a file is missing or nested too deeply.
+
+    ``variables`` are those of the whole project. They are needed for the references that these files have in turn.
     """
     document: dict[str, Any] = {}
     for path in paths:
@@ -442,6 +451,9 @@ def _resolve_extends(
     """Merge each service with the base service that it extends, of the same file or of another.
 
     A service whose base cannot be found keeps its key ``extends``, which shows that the project is incomplete.
+
+    Two counters stop endless references: ``depth`` counts the files that refer to each other, and ``level`` the
+    services that extend each other within this file.
     """
 
     def find_base(extends: object, level: int) -> Any:  # noqa: ANN401 - of YAML
@@ -464,6 +476,7 @@ def _resolve_extends(
         # dependencies are not inherited
         inherited = {key: value for key, value in base.items() if key not in {"depends_on", "links", "extends"}}
         overrides = {key: value for key, value in service.items() if key != "extends"}
+        # this `depth` is the nesting within the YAML document, and has nothing to do with references
         return _merge(inherited, overrides, depth=1)
 
     return {name: resolve(name, level=0) for name in services}
@@ -492,6 +505,7 @@ def _source_files(document: dict[str, Any], expand: _Expand) -> dict[str, str]:
 
 def _services(definitions: dict[str, Any], expand: _Expand, source_files: Mapping[str, str]) -> tuple[Service, ...]:
     """Convert the services of a project, with the host names and the mounts that they get from each other."""
+    # YAML aliases can expand a small file to a huge structure
     if _count_values(definitions, {}) > _MAX_VALUES:
         raise ValueError(f"services with more than {_MAX_VALUES:,} values")
     definitions = {name: definition or {} for name, definition in definitions.items()}

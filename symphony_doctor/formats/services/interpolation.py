@@ -22,11 +22,13 @@ def variables_of(text: str) -> dict[str, str]:
 
 
 def templates_of(text: str) -> dict[str, str]:
-    """Return the variables that an environment file of Compose sets, each as ``interpolate`` reads it.
+    """Return the variables that an environment file of Compose sets, each as a template for ``interpolate``.
 
-    Variables in single quotes are not expanded. ``NAME: value`` is accepted. A name alone keeps the value of the shell.
+    `A=$B` gives `$B`. `A='$B'` gives `$$B`, because variables in single quotes are not expanded. `A` alone gives
+    `${A}`, which keeps the value of the shell. `A: value` is accepted too.
     """
     templates = {}
+    # `value` is without quotes, and None for a name alone; `written` is the text as it is in the file
     for name, value, written in _bindings(text, colons=True):
         _, _, written_value = written.partition("=")
         if value is None:
@@ -57,6 +59,7 @@ def _bindings(text: str, *, colons: bool = False) -> Iterator[tuple[str, str | N
         if binding.key is not None:
             yield binding.key, binding.value, binding.original.string
         elif colons and binding.error and (pair := _PAIR.match(binding.original.string)):
+            # the library rejects `NAME: value`, so parse it again as `NAME=value`
             yield from _bindings(f"{pair[1]}={pair[2]}")
 
 

@@ -129,8 +129,7 @@ class StatefulSetObject(ApiObject, frozen=True):
     ) -> StatefulSet:
         """Convert this object to the model's ``StatefulSet``.
 
-        ``container`` is the name of the container that runs the node. The pods, revisions and Services are all those
-        of
+        ``container`` is the name of the container that runs the node. The pods, revisions and Services are all those of
         the namespace.
         """
         settings = self.spec.template.container(container)
@@ -152,6 +151,7 @@ class StatefulSetObject(ApiObject, frozen=True):
             ready_probes=settings.ready_probes,
             liveness=settings.liveness,
             memory_limit=settings.memory_limit,
+            # the most recent limit that differs from the present one; empty if it has never changed
             former_memory_limit=next((limit for limit in limits_newest_first if limit != settings.memory_limit), ""),
             rollout=self._rollout(history),
         )

@@ -53,10 +53,12 @@ def add_recap(page: Page, report: Report, next_steps: Sequence[NextStep], rows: 
 
 def _add_root_causes(page: Page, causes: list[_RootCause], max_rows: int) -> None:
     """Add a row for each root cause that fits. A long title gets a second row if one is spare, and is cut otherwise."""
+    # if they do not all fit, the last row counts the rest
     shown = causes if len(causes) <= max_rows else causes[: max_rows - 1]
     spare_rows = max(0, max_rows - len(causes))
     for severity, label, title, code in shown:
         label_spans = [(label, SEVERITY_STYLES[severity]), (" " * (_LABEL_WIDTH - len(label)), "")]
+        # try the full title on a scratch page, to see how many rows it needs
         uncut = Page(page.width)
         uncut.wrap([*label_spans, (title, "")], hanging=_LABEL_WIDTH, end=code)
         extra_rows = uncut.rows() - 1
@@ -85,12 +87,14 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
     The commands are shown completely or not at all, because a part of them could do harm.
     """
     repairs = problem.repairs
+    # the problem has many findings, each with its own commands
     if problem.has_many:
         repairs, _ = limit_commands(repairs)
     first_repair = next((repair for repair in repairs if repair.is_first), None)
     page = Page(width)
     if first_repair is None:
         return page
+    # a command at the end of the report already applies one of the repairs, or must come before it
     is_offered = any(is_covered(repair, next_steps) for repair in repairs)
     # a remedy for data at risk can forbid a restart, so its text stays in view even if it is offered
     if is_offered and not problem.is_data_at_risk:
@@ -106,6 +110,7 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
     if fits and is_short:
         page.extend(commands)
     else:
+        # the report above shows such steps only with -v
         option = ", with -v" if first_repair.is_long or first_repair.calls_doctor else ""
         page.add((f"  The steps are under {problem.code} above{option}.", ""))
     return page

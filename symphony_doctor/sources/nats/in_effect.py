@@ -75,9 +75,12 @@ async def unsubscribed(
 ) -> Evidence[tuple[tuple[str, str, str], ...]]:
     """Return the account, stream and subject of each stream subject for which a server has no subscription.
 
-    The server passes a message on such a subject neither to the stream nor to its leader. ``led`` has the streams with
-    subjects by the id of their leader. The server's own streams are sampled in a few accounts, preferably ``busy``
-    ones. Those of other leaders are compared with the subscriptions of its routes.
+    The server passes a message on such a subject neither to the stream nor to its leader. ``led`` has the streams by
+    the id of the server that leads them. ``ask`` queries the server ``server_id``, in two ways.
+
+    For the streams that it leads, SUBSZ lists its own subscriptions. That is one request for each account, so only a
+    few accounts are sampled, preferably ``busy`` ones. For the streams of other leaders, ROUTEZ lists the subscriptions
+    of its routes.
     """
 
     def priority(stream: StreamState) -> tuple[bool, bool]:
@@ -95,6 +98,7 @@ async def unsubscribed(
     for account, subsz in zip(accounts, subsz_responses, strict=True):
         if isinstance(subsz, Missing):
             return subsz
+        # a list that has reached the limit may be cut off, and cannot show that a subscription is missing
         is_complete = len(subsz.value.subscriptions_list) < MAX_SUBJECTS
         if is_complete:
             compared_streams += [stream for stream in local_streams if stream.account == account]

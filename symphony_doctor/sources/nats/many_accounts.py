@@ -59,6 +59,7 @@ class ResolverSurvey(Struct, frozen=True):
         server, if all were read and are equal. The JWTs are taken from those files, or else looked up. Their digest is
         then compared with that of the resolvers, which reveals any further accounts.
         """
+        # the comparison needs the request for a resolver's pack, the list of all its JWTs
         if not self.connection.permits(PACK):
             return None
         jwts_of_files = _by_account(self.reading.known_accounts())
@@ -71,7 +72,8 @@ class ResolverSurvey(Struct, frozen=True):
             return None
         differing_accounts = await self._differing_accounts(jwts)
         if differing_accounts is None:
-            return None
+            return None  # a resolver does not respond, or has lost a JWT
+        # a look-up returns None if a resolver does not respond, or lacks one of these accounts
         further_jwts = await self._look_up(differing_accounts)
         return None if further_jwts is None else jwts | further_jwts
 
@@ -91,6 +93,7 @@ class ResolverSurvey(Struct, frozen=True):
             for key, texts in zip(batch, replies, strict=True):
                 # a resolver returns nothing for a missing file, and does not respond if it cannot read the file
                 have_all_responded = len(texts) == self.servers
+                # some resolvers have the account, and others lack it
                 do_resolvers_differ = any(texts) != all(texts)
                 if not have_all_responded or do_resolvers_differ:
                     return None
@@ -102,9 +105,11 @@ class ResolverSurvey(Struct, frozen=True):
     async def _differing_accounts(self, jwts: StoredJwts) -> set[str] | None:
         """Return the accounts for which a resolver has a JWT that is not among ``jwts``; empty if all resolvers agree.
 
-        A resolver sends its pack only if its digest differs from that of ``jwts``. Each request reaches one resolver
-        at random, so it is repeated. The result includes accounts that no server has loaded and that were in no file
-        that was read. Return ``None`` if a resolver does not respond, or has lost a JWT.
+        A resolver sends its pack only if its digest differs from that of ``jwts``. Each request reaches one resolver at
+        random, so it is repeated. The result includes accounts that no server has loaded and that were in no file that
+        was read. Return ``None`` if a resolver does not respond, or has lost a JWT.
+
+        A pack is the list of all JWTs of a resolver, by account.
         """
         digests = {jwt.digest for jwt in jwts.values()}
         for _ in range(_PACKS_PER_SERVER * self.servers):
@@ -113,7 +118,7 @@ class ResolverSurvey(Struct, frozen=True):
                 return None
             if pack:
                 differing = {account for account, text in pack.items() if sha256(text).digest() not in digests}
-                # otherwise the resolver has lost a file, which still counts for its digest
+                # a pack without any differing JWT means that the resolver's digest still counts a file that it has lost
                 return differing or None
         return set()
 

@@ -59,9 +59,10 @@ class MonitoringPort:
     ) -> Evidence[V]:
         """Request one monitoring endpoint over HTTP. This is the counterpart of ``Connection.ask``.
 
-        ``options`` have the names that the system account uses, and are translated for the URL. The body is decoded
-        as the type ``answer``, and ``understand`` converts that to the result. Any failure is returned as
-        ``Missing``.
+        ``options`` have the names that the system account uses, and are translated for the URL. The body is decoded as
+        the type ``answer``, and ``understand`` converts that to the result. Any failure is returned as ``Missing``.
+
+        With ``is_recorded``, the raw body is also passed to the recorder, if there is one.
         """
         query = {_PARAMETERS.get(key, key): _VALUES.get((key, value), value) for key, value in options.items()}  # type: ignore[arg-type]
         path = f"{self._base_path}/{endpoint.lower()}?{urlencode(query)}"
@@ -103,12 +104,14 @@ async def query_monitoring_ports(
         if listen is None:
             return None
         client_host, _, _ = greeted.address.rpartition(":")
+        # translate the address for a node in a container, whose ports can be published under other numbers
         host_and_port = outside.place(greeted.directory, listen.host or client_host.strip("[]"), listen.port)
         if host_and_port is None:
             return None
         port = MonitoringPort(Address(*host_and_port), listen, tls, reading.record)
         if not await _leads_to_server(port, greeting.server_id, seconds):
             return None
+        # kept for the second round of requests below
         ports[greeting.server_id] = port
         return await _query_port(port, greeting.server_id, reading, seconds, greeted.who)
 
@@ -121,6 +124,7 @@ async def query_monitoring_ports(
         answers_by_id = {
             server_id: answers for server_id, answers in results if answers is not None and answers.server_id
         }
+    # ask again where a replica may lack unacknowledged messages, and add that to the answers
     answers_by_id = await with_shortfalls(answers_by_id, ports, reading.pacer)
     return list(answers_by_id.values())
 

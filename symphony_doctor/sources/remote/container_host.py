@@ -143,6 +143,7 @@ def container_failure(host: ContainerHost, where: str, printed: str, status: int
         advice = "Use --debug-pods to read its volumes" if host.is_pod else "Start it, or read its log"
         why = f"the container is not running. {advice}"
         printed = ""  # the program's own message would add nothing
+    # a shell's exit statuses for a program that cannot be executed, or is not found
     elif status in {126, 127} or "executable file not found" in lower or "no such file or directory" in lower:
         alternative = "--debug-pods busybox" if host.is_pod else "--node with the directory of its volume"
         return Missing.of(Reason.NO_SHELL, where, alternative + quoted(host.program, printed))

@@ -60,6 +60,7 @@ class ControlMaster:
         self._log_lock = threading.Lock()
         try:
             self._process = subprocess.Popen(
+                # the remote command only waits for the end of its input, so ssh also ends if the doctor is killed
                 ssh_command(_UNTIL_INPUT_ENDS, (*_OPTIONS, *self.socket_option)),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -73,7 +74,7 @@ class ControlMaster:
         self._errors = self._process.stderr
         if self._errors is not None:
             os.set_blocking(self._errors.fileno(), False)
-            # ssh would stop at a full pipe, also between two event loops
+            # ssh would block if its error pipe filled up. A thread reads it, because an event loop does not always run
             threading.Thread(target=self._follow_log, args=(self._errors.fileno(),), daemon=True).start()
 
     @property

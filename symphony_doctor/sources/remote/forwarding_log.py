@@ -75,6 +75,7 @@ class ForwardingLog:
 
         ssh logs the address of a request, then the number of its channel. A failure names only that number.
         """
+        # these prefixes mark debug output and routine notices
         if not line.startswith(_BELOW_ERRORS):
             self._messages.append(line)
         if requested := _REQUESTED.search(line):

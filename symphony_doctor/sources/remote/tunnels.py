@@ -60,7 +60,7 @@ class Tunnels:
     """The tunnels of one command. ``is_outside`` is true while no node is known to be on this machine."""
 
     def __init__(self, environment: Mapping[str, str], *, is_outside: bool) -> None:
-        """Start without nodes; ``update`` adds them."""
+        """Start without nodes; ``update`` adds them. ``is_outside`` means that no node is known on this machine."""
         self.is_outside = is_outside
         self.prefers_direct = False
         """the operator has given credentials, whose JWT may allow only this machine's address"""
@@ -68,18 +68,24 @@ class Tunnels:
         """a command that changes the cluster has passed its first diagnosis"""
         self._environment = environment
         self._refusal: NotForwardedError | None = None
+        """the last refusal of SSH to forward to a node"""
         self._has_reached_node = False
         self._nodes: dict[str, ReachedNode] = {}
+        """the nodes that SSH has reached, by their place"""
         self._tunnels: dict[SshHost, Tunnel] = {}
         self._blocked: set[tuple[str, int]] = set()
+        """the hosts and ports that only a tunnel has reached"""
         self._direct_seconds = _DIRECT_SECONDS
+        """the time for a further attempt, after the deciding one has failed"""
 
     def update(self, reached: Iterable[ReachedNode], lost: Iterable[str], seconds: float) -> None:
         """Record the nodes that SSH has ``reached``, and forget the places that it has ``lost``.
 
         Each host gets a tunnel, or a new one if its login had failed. ``seconds`` is the timeout of a login.
         """
+        # a login timeout below one second shortens the time for a fallback attempt in proportion
         self._direct_seconds = _DIRECT_SECONDS * min(1.0, seconds)
+        # forget which addresses only a tunnel has reached, so that the direct way gets its head start again
         self._blocked.clear()
         for place in lost:
             self._nodes.pop(place, None)
@@ -141,12 +147,15 @@ class Tunnels:
     async def connect(self, host: str, port: int, *, as_client: bool, origin: str | None) -> socket.socket:
         """Connect to an address, directly or through the SSH connection of a node, and return the socket.
 
-        For a route, ``origin`` is the place of the node that has it, or empty if that is unknown; for other addresses
-        it is ``None``. ``as_client`` prefers the way that clients take. Raises ``OSError``; a ``NotForwardedError`` is
-        not evidence about the address.
+        If the address is that of a route, ``origin`` identifies the node that dials it, and is empty if that node is
+        unknown. For other addresses it is ``None``. ``as_client`` tries a direct connection first, as a client would.
+
+        Raises ``OSError``. A ``NotForwardedError`` means that SSH did not forward, and says nothing about the address.
         """
+        # the node that has this host name, if any
         owner = self._node_at(host)
         if not self.is_outside:
+            # the doctor runs on a node, so a tunnel is only a fallback
             fallback_nodes = [owner] if owner else []
             return await self._directly_first(host, port, fallback_nodes)
         # remember the outcome, to tell later whether this command is cut off from all nodes
@@ -156,6 +165,7 @@ class Tunnels:
             if owner is not None:
                 self._refusal = refusal
             raise
+        # only a client's connection to an unknown host may have reached something other than a node
         if owner is not None or not as_client:
             self._has_reached_node = True
         return connection
@@ -163,20 +173,25 @@ class Tunnels:
     async def _from_outside(
         self, host: str, port: int, owner: ReachedNode | None, *, as_client: bool, origin: str | None
     ) -> socket.socket:
-        """Connect to an address from a machine that is not a node. ``owner`` is the node at that address, if any.
+        """Connect to an address from a machine that is not a node, and choose between a tunnel and the direct way.
 
-        A route starts on its ``origin`` node, and a node's port is reached from that node, because a firewall usually
-        blocks both from outside. The other nodes and a direct connection are fallbacks. Other addresses, the paths of
-        clients, and logins with given credentials are tried directly first.
+        ``owner`` is the node at that address, if any. ``origin`` is ``None`` unless the address is that of a route; it
+        then identifies the node that dials it. ``as_client`` means that the caller tests the way of clients.
+
+        A firewall usually blocks routes and the ports of nodes from outside. So these go through a tunnel first,
+        preferably that of the dialling node or of the owner. The other nodes and a direct connection are fallbacks.
         """
         is_route = origin is not None
         preferred_node = self._nodes.get(origin) if origin is not None else owner
         nodes = sorted(self._nodes.values(), key=lambda node: node is not preferred_node)
         if not is_route:
+            # a client has no tunnel, and an address that is not a node's needs none as a rule
             if as_client or owner is None:
                 return await self._directly_first(host, port, nodes)
+            # the port listens only on the loopback address of its machine, so only that node can reach it
             if port in owner.loopback_ports:
                 return await self._from_nodes(owner.loopback_ports[port], port, [owner])
+            # the JWT of the operator's credentials may allow only this machine's address
             if self.prefers_direct:
                 return await self._directly_first(host, port, nodes)
         try:
@@ -202,10 +217,11 @@ class Tunnels:
         raise refusals[0] if refusals else NotForwardedError("SSH reaches no node")
 
     async def _directly_first(self, host: str, port: int, nodes: Sequence[ReachedNode]) -> socket.socket:
-        """Connect directly, and also through ``nodes`` if that fails or is slow. Return the first connection.
+        """Connect directly, and through the tunnels of ``nodes`` if that fails or is slow. Return the first socket.
 
-        An address that only a tunnel has reached is remembered, and gets no head start the next time. If both ways
-        fail, raise the error that is evidence: the direct one on a node, the forwarded one elsewhere.
+        The direct attempt gets a head start, unless only a tunnel reached the address last time (``_blocked``). If both
+        attempts fail, raise the error that says something about the address. On a node, that is the direct one. From
+        outside it is the forwarded one, because a firewall may block the direct way.
         """
         head_start = _HEAD_START_ELSEWHERE if self.is_outside else _HEAD_START_ON_A_NODE
         if (host, port) in self._blocked:
@@ -230,15 +246,18 @@ class Tunnels:
             for attempt in attempts:
                 if attempt is not winner:
                     attempt.cancel()
+                    # closes the socket if the losing attempt has connected after all
                     attempt.add_done_callback(_discard)
 
     async def _wait_for_result(
         self, direct: asyncio.Task[socket.socket], forwarded: asyncio.Task[socket.socket]
     ) -> None:
-        """Wait until one of two attempts has connected, or the one whose error is evidence has failed.
+        """Wait until one of two attempts has connected, or the deciding attempt has failed.
 
-        On a node, the direct error is evidence; from outside, the forwarded one is. Once that attempt has failed, the
-        other gets only a short time, so that a dead host or a firewall does not hide the error behind a timeout.
+        The deciding attempt is the one whose error says something about the address: the direct one if the doctor runs
+        on a node, and otherwise the forwarded one. If it fails first, the other gets only a short time, so that a dead
+        host or a firewall does not hide the error behind a timeout. If the other fails first, the wait has no limit
+        here.
         """
         await asyncio.wait((direct, forwarded), return_when=asyncio.FIRST_COMPLETED)
         if _has_connected(direct) or _has_connected(forwarded):
