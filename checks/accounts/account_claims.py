@@ -55,6 +55,7 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     claims_by_node = yield from require(cluster, lambda node: node.account_claims)
     system_accounts = yield from require(cluster, lambda node: node.system_account)
+    # without its key, the system account could not be exempted below, although it must not have JetStream
     if not system_accounts:
         return  # the system account, which must not have JetStream, would be reported
     yield from _system_account_with_jetstream(cluster)
@@ -79,9 +80,10 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _no_jetstream_finding(cluster: Cluster, account: Account, nodes: list[str], missing_tier: int) -> Finding:
-    """Return the finding that an account's JWT allows no JetStream for streams with ``missing_tier`` replicas.
+    """Return the finding that an account's JWT does not allow JetStream. ``nodes`` are those that have the JWT.
 
-    With 0, it allows no JetStream at all. ``nodes`` have the JWT.
+    A JWT can have separate limits (a tier) for each replica count. ``missing_tier`` is the count that the cluster
+    needs and the JWT lacks. It is 0 if the JWT allows no JetStream at all.
     """
     if missing_tier:
         forbidden = f"JetStream for streams with {missing_tier} replicas"

@@ -98,8 +98,18 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
     for key in without_imports:
         yield _no_imports_finding(cluster, key, nodes_by_account[key])
     yield from _flow_control_findings(cluster, tokens)
+    yield from _exporter_or_importer_findings(cluster, tokens, mirroring_accounts)
 
-    # the exporter is at fault if it lacks an export that mirrors need, or that several accounts import
+
+def _exporter_or_importer_findings(
+    cluster: Cluster, tokens: dict[str, Token], mirroring_accounts: list[str]
+) -> Iterator[Finding]:
+    """Yield one finding for each account that is at fault for imports which are not in effect.
+
+    The exporter is at fault if it lacks an export that mirrors need, or that several accounts import. Otherwise the
+    importer is. ``tokens`` has the JWT of each account. A share is one imported subject; its account is the exporter.
+    """
+    # at first only the exporters that lack an export for mirrors, each with the accounts of these mirrors
     importers_by_exporter = _mirrors_without_export(tokens, mirroring_accounts)
     broken_imports = list(_broken_imports(cluster, tokens))
     unexported = by_key((broken.share, broken.importer) for broken in broken_imports if broken.refusal is _NO_EXPORT)
@@ -110,16 +120,17 @@ def account_import_broken(cluster: Cluster) -> Iterator[Finding | Gap]:
     }
     for share, importers in removed_exports.items():
         importers_by_exporter.setdefault(share.account, set()).update(importers)
-    for exporter, nodes in account_holders(cluster, sorted(importers_by_exporter)).items():
+    for exporter, nodes_with_jwt in account_holders(cluster, sorted(importers_by_exporter)).items():
         shares = [share for share in removed_exports if share.account == exporter]
-        yield _missing_exports_finding(cluster, exporter, nodes, sorted(importers_by_exporter[exporter]), shares)
+        importers_of_exporter = sorted(importers_by_exporter[exporter])
+        yield _missing_exports_finding(cluster, exporter, nodes_with_jwt, importers_of_exporter, shares)
 
-    # otherwise the importer is at fault. Each account gets one finding, on its first broken import
+    # each account without a finding so far gets one on the first of its remaining broken imports
     by_importer = by_key((broken.importer, broken) for broken in broken_imports if broken.share not in removed_exports)
     unreported_importers = sorted(by_importer.keys() - importers_by_exporter.keys())
-    for importer, nodes in account_holders(cluster, unreported_importers).items():
+    for importer, nodes_with_jwt in account_holders(cluster, unreported_importers).items():
         first_broken = by_importer[importer][0]
-        yield _broken_import_finding(cluster, first_broken, nodes)
+        yield _broken_import_finding(cluster, first_broken, nodes_with_jwt)
 
 
 def _mirrors_without_export(tokens: dict[str, Token], mirroring_accounts: list[str]) -> dict[str, set[str]]:
@@ -143,11 +154,13 @@ def _flow_control_findings(cluster: Cluster, tokens: dict[str, Token]) -> Iterat
         return
     links = Links(cluster)
     for stream in stalled_streams:
+        # a link joins a mirror, or a stream with sources, to one stream that it copies from: its origin
         for link in links.of(stream):
             importer = link.stream.account
             exporter = link.origin.account
             if importer == exporter or importer not in tokens:
                 continue
+            # shares are the imports and exports in a JWT. An import names the exporter as its account
             shares = tokens[importer].shares
             if shares is None:
                 continue  # its imports are unknown
@@ -188,6 +201,7 @@ def _broken_imports(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[_Bro
     for importer, token in tokens.items():
         if token.issuer in untrusted:
             continue  # a resolver also stores JWTs that no server loads, and their imports never take effect
+        # shares are the imports and exports in a JWT. In their subjects, OWN_NAME stands for the account's own key
         for share in token.shares or ():
             exporter = share.account
             if not exporter:
@@ -218,6 +232,7 @@ def _refusal_by_exports(importer: str, share: Share, exporter: Token, now: float
 
     This follows checkAuth in accounts.go of nats-server.
     """
+    # `share` is the import. In its subject, OWN_NAME stands for the importer's key
     subject = share.subject.replace(OWN_NAME, importer)
     # the exports are unknown, or the server adds some of its own, as it does to the system account
     if exporter.shares is None or subject.startswith("$SYS."):
@@ -262,7 +277,7 @@ def _broken_import_finding(cluster: Cluster, broken: _BrokenImport, nodes_with_j
     nodes = lacking_nodes or nodes_with_jwt
     where = "ACCOUNTZ" if lacking_nodes else f"JWT of {importer}"
     effect = "Requests will get no responders" if share.type == "service" else "Subscribers will get no messages"
-    # the exporter may have withdrawn the access on purpose
+    # a new activation token is the operator's decision: the exporter may have withdrawn the access on purpose
     needs_activation = refusal.correction == _NEW_ACTIVATION
     return node_finding(
         title=f"The import of {share.subject} in account {name} is not in effect on {listing(nodes)}",
@@ -271,6 +286,7 @@ def _broken_import_finding(cluster: Cluster, broken: _BrokenImport, nodes_with_j
         evidence=_evidence_on(nodes, where, f"a {share.type} import", "refused"),
         remedies=reissue(importer, refusal.correction),
         severity=Severity.WARNING,
+        # an independent finding is never attributed to another one
         is_independent=certain_refusal is not None,
         decision=f"Decide whether account {name} may use {share.subject}" if needs_activation else "",
     )
@@ -334,6 +350,7 @@ def _missing_exports_finding(
         subject=Subject("account", exporter),
         evidence=_evidence_on(nodes, f"JWT of {exporter}", "exports of services and streams", "an export is missing"),
         remedies=reissue(exporter, "its former exports, as in a backup of accounts/"),
+        # None keeps the severity of the check, which is an error
         severity=None if affects_mirrors else Severity.WARNING,
         is_independent=True,
     )

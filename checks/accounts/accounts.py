@@ -197,11 +197,13 @@ def _missing_jwt_remedies(
     if valid_file is not None:
         return (push_account(valid_file.path, account, valid_file.node),)
 
+    # assume that the other nodes have their resolver directory at the same path
     directory = resolvers[lacking[0]].where
     if directory.startswith("/"):
         source_nodes = nodes_with_jwt or _unread_running_nodes(cluster)
         return (_push_from(source_nodes[0], directory, account),)
     # the list came from a request, so the resolver directory is unknown
+    # use the file from which the account's claims were read, if any, or else the usual path
     claims = cluster.account(account)
     path = claims.where if claims is not None and "/" in claims.where else f"accounts/{account}.jwt"
     return (push_account(path, account, None),)
@@ -233,6 +235,7 @@ def _never_pushed_findings(cluster: Cluster, resolvers: Mapping[str, _Resolver])
 
     That happens because nsc preloads only the system account. The resolvers of all nodes must have been read.
     """
+    # an account counts as missing only if every resolver was read, and at least one of them has any account
     has_any_account = any(resolver.accounts for resolver in resolvers.values())
     if not has_any_account or len(resolvers) < len(cluster.nodes):
         return
@@ -257,7 +260,7 @@ def _never_pushed_findings(cluster: Cluster, resolvers: Mapping[str, _Resolver])
                 (Run(("nsc", "push", *option("--account", name))),),
                 action="account.push",
                 parameters=(("account", key), ("file", "symphony.config")),
-                # the copy in symphony.config may lack later revocations
+                # the operator must decide, because the copy in symphony.config may lack later revocations
                 is_choice=True,
             ),
         )
@@ -401,7 +404,8 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     for issuer, accounts in foreign_accounts.items():
         yield _foreign_accounts_finding(cluster, issuer, accounts)
 
-    # accounts with an untrusted issuer are reported once for each key: above, or by AC009
+    # accounts whose signing key is not trusted are reported once for each key, and so are skipped below. The keys of
+    # other operators are reported above. AC009 has those that the operator lists on no node, or only on some
     reported_by_issuer: set[str] = set()
     reported_by_issuer.update(*foreign_accounts.values(), *retired_keys(cluster).values())
     reported_by_issuer.update(*(issuers[key] for key in partly_listed_keys(cluster)))
@@ -444,12 +448,14 @@ def _invalid_jwt_finding(
         evidence.append(EvidenceEntry(node, _jwt_path(cluster, node, account), "a valid JWT of the account", actual))
     nodes = list(flaws)
 
+    # None keeps the severity of the check
     severity = None
     if valid_file is not None:
         remedies: tuple[Remedy, ...] = (push_account(valid_file.path, account, valid_file.node),)
     else:
         is_used = may_be_in_use(account)
         paths = {node: [_jwt_path(cluster, node, account)] for node in nodes}
+        # an unread node may have a valid JWT, so reading it comes first. This is empty if no such node is left
         read_other_nodes = read_first(cluster, Kind.ACCOUNT_FILES, _VALID_JWT_QUESTION)
         remedies = read_other_nodes or _remedies_without_valid_jwt(account, paths, has_data=is_used)
         if not is_used:
@@ -473,7 +479,7 @@ def _foreign_accounts(
     A key counts if no node trusts it, it signed several accounts, and none of them is in use in this cluster.
     """
     operators = set()
-    # a node whose operator is unknown may trust the key, so its accounts prove nothing
+    # only the accounts on nodes with a known operator are counted, because any other node may trust the key
     under_known_operator: set[str] = set()
     for node in cluster.nodes:
         if isinstance(node.operator, Seen):

@@ -37,6 +37,9 @@ def consumer_counts(cluster: Cluster, account: Account, streams: Sequence[Stream
 
     A consumer belongs to the tier of its own number of replicas, which is at most that of its stream. Some versions
     of the server count all consumers of the stream against every tier.
+
+    A tier is the set of limits in the account's JWT for one replica count. An account without tiers has one set, with
+    ``replicas`` 0, for all counts.
     """
     counts_all_tiers = _counts_all_tiers(cluster)
     by_stream_and_replicas = Counter(
@@ -60,6 +63,7 @@ def consumer_counts(cluster: Cluster, account: Account, streams: Sequence[Stream
             if counts_all_tiers or not account_has_tiers:
                 used = stream.state.consumers
             elif tier.replicas == stream_replicas:
+                # the stream's own tier has all consumers that are not known to have fewer replicas
                 used = stream.state.consumers - sum(in_lower_tiers.values())
             else:
                 used = in_lower_tiers[tier.replicas]

@@ -18,6 +18,7 @@ def former_name(cluster: Cluster, name: str) -> str | None:
     server_names = {node.server_name.value for node in cluster.nodes if isinstance(node.server_name, Seen)}
     present_peers = set(map(peer_id, server_names))
     stale_peers = {peer: peer_name for peer, peer_name in meta_peers(cluster).items() if peer not in present_peers}
+    # the meta group still has a peer with the node's own name
     if peer_id(name) in stale_peers:
         return name
     other_nodes = (node for node in cluster.nodes if node.name != name)
@@ -26,6 +27,7 @@ def former_name(cluster: Cluster, name: str) -> str | None:
         return None
     peer, peer_name = stale_peers.popitem()
     candidate_names = (*server_names, *(node.name for node in cluster.nodes))
+    # a peer id is a hash of the server name, so without a recorded name, try the known names
     return peer_name or name_of_peer(peer, candidate_names)
 
 
@@ -38,6 +40,7 @@ def renamed_nodes(cluster: Cluster, shared_name: str, nodes: Sequence[str]) -> l
     former_names = {node: former_name(cluster, node) for node in nodes}
     candidates = {node: former for node, former in former_names.items() if former and former != shared_name}
     renamed: set[str] = set()
+    # the node stores a stream of the former name alone, its log has that name, or its host is named so
     for shows_former_name in (_has_single_copy_of, _has_logged_name, _has_host_named):
         matching_nodes = {node for node, former in candidates.items() if shows_former_name(cluster, node, former)}
         # evidence that fits all nodes does not distinguish them

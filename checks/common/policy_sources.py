@@ -50,7 +50,10 @@ def any_of(answers: list[bool | None]) -> bool | None:
 
 
 def _matches(source: str, target: Target) -> bool | None:
-    """Tell whether one source, such as ``wss:`` or ``*.example.com``, allows a target; ``None`` if that is unknown."""
+    """Tell whether one source, such as ``wss:`` or ``*.example.com``, allows a target; ``None`` if that is unknown.
+
+    A source is an entry in a directive of a Content-Security-Policy, and the target an address that a page loads.
+    """
     if source == "*":
         return True
     if source.endswith(":"):
@@ -59,6 +62,7 @@ def _matches(source: str, target: Target) -> bool | None:
     # a source without a scheme has that of the page, which is never one of WebSocket
     if not _is_scheme(scheme or "http", target):
         return False
+    # each answer is True, False, or None for unknown
     answers = (_is_host(host, target), _is_port(port, target), _is_path(path, target))
     if False in answers:
         return False

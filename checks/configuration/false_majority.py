@@ -27,10 +27,14 @@ def is_misspelt(difference: Difference, settings: Settings) -> bool:
 
     It does if the other nodes do not have that key, and each deviating node lacks a key with a similar name that all
     the other nodes have in the same block.
+
+    For example, a node has ``max_paylod`` and lacks the ``max_payload`` of all others. In the ``difference``, ``odd``
+    are the deviating nodes, and ``model`` is one of the others; ``None`` if there is no majority.
     """
     if difference.model is None:
         return False
     model_paths = {setting.path for setting in settings[difference.model]}
+    # the outermost block or key of the path that the model lacks; empty if it has the key
     added_path = first_lacking(difference.path, model_paths)
     if not added_path:
         return False
@@ -59,10 +63,14 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
 
     A minority wins if it has the stronger TLS, the only value that later edits have not removed, or a valid seed or
     JWT. There is no model at all if the majority cannot start with its nats.config.
+
+    ``difference`` is one setting of ``file`` whose value differs between the nodes. Its ``model`` is a node with the
+    majority's value (``None`` in a tie), and its ``odd`` nodes have other values.
     """
     if difference.model is None:
         return difference
     values = difference.values
+    # a value is set if it has a place in the file, and is not empty
     nodes_with_value = [name for name, (shown, where) in values.items() if where and shown.strip() not in EMPTY]
     majority_has_value = difference.model in nodes_with_value
 
@@ -71,16 +79,19 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
     if protected_nodes and difference.model not in protected_nodes:
         return _with_right_nodes(difference, protected_nodes)
 
+    # a value that only one node has was removed from the others, if all their files were edited later
     if len(nodes_with_value) == 1 and not majority_has_value:
         nodes_without_value = sorted(values.keys() - set(nodes_with_value))
         if are_all_newer(cluster, file, nodes_without_value, than=nodes_with_value[0]):
             return _with_right_nodes(difference, nodes_with_value)
 
+    # a valid seed or JWT wins over a garbled one
     valid_nodes = _nodes_with_valid_key(cluster, difference) if file == "symphony.config" else []
     majority_is_garbled = majority_has_value and difference.model not in valid_nodes
     if valid_nodes and majority_is_garbled:
         return _with_right_nodes(difference, valid_nodes)
 
+    # a nats.config with which no node can start is not a model, so all nodes count as deviating
     majority = values.keys() - set(difference.odd)
     if file == "nats.config" and all(cannot_start(node_of(cluster, name)) for name in majority):
         return replace(difference, usual="the same on all nodes", model=None, odd=tuple(sorted(values)))

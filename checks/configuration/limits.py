@@ -96,17 +96,20 @@ def jetstream_limits(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` shows the limits of every server.
     """
+    # like `require`, but a node whose pod is terminating becomes a gap
     configs = yield from require_staying(
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem", "jetstream.max_file")
     )
     live = yield from require_staying(cluster, lambda node: node.jetstream)
     file_limits = _limits_in_files(configs)
+    # findings on limits that the streams exceed, by limit and node. These limits are exempt from the comparison
     too_small = _check_sizes_in_use(cluster, live, file_limits)
     for limit in _LIMITS:
         if file_limits:
             sizes = {name: limits[limit] for name, limits in file_limits.items()}
             yield from _compare_limit_in_files(cluster, limit, sizes, too_small)
         else:
+            # no nats.config was read, so only the servers' reports can be compared
             yield from _compare_reported_limit(cluster, limit, live)
     yield from too_small.values()
     yield from _check_disk_sizes(cluster, file_limits)
@@ -142,6 +145,7 @@ def _compare_limit_in_files(
     }
     if deviating_nodes := differing(groups(comparable, lambda size: size)):
         finding = _unequal_limit_finding(limit, deviating_nodes, comparable)
+        # if the lower value looks deliberate, the operator chooses which value all nodes get
         yield _with_choice_of_limit(cluster, limit, finding, comparable)
 
 
@@ -247,6 +251,8 @@ def _with_computed_limit(
 
     ``too_small`` has the pairs of limit and node whose streams need more. If none of these limits was computed, the
     finding is returned unchanged.
+
+    ``limit`` is "max_mem" or "max_file". A server computes its own value if nats.config sets none.
     """
     key = f"jetstream.{limit}"
     nodes = [node_of(cluster, name) for name in unset_finding.nodes]
@@ -260,6 +266,7 @@ def _with_computed_limit(
     if not computed_limits:
         return unset_finding
     remedies = unset_finding.remedies
+    # the finding is a mere precaution if no node sets the limit
     has_no_value_to_copy = unset_finding.is_precaution
     if limit == "max_file" and has_no_value_to_copy and (size := _fitting_max_file(nodes)):
         remedies = (_set_max_file_remedy(unset_finding.nodes, size),)
@@ -270,6 +277,7 @@ def _with_computed_limit(
         detail=f"Without it, a server takes 75 % of {resource}: {listing(computed_limits)}. The streams need more. "
         "A restart computes the limit in the same way.",
         remedies=remedies,
+        # it becomes the cause of the other findings on this setting
         explains=(key,),
         is_precaution=False,
     )
@@ -328,6 +336,9 @@ def _with_choice_of_limit(cluster: Cluster, limit: str, finding: Finding, sizes:
 
     Copying the lower limit is offered only if the streams of all other nodes fit into it. The finding is returned
     unchanged if there is no usual limit, if a node has a higher one, or if no change looks deliberate.
+
+    The nodes of the ``finding`` deviate; the usual limit is that of the other nodes. ``sizes`` has the value of
+    ``limit`` on each node, in bytes.
     """
     usual_nodes = sorted(sizes.keys() - set(finding.nodes))
     if not usual_nodes:
@@ -340,6 +351,7 @@ def _with_choice_of_limit(cluster: Cluster, limit: str, finding: Finding, sizes:
     if not changed_nodes:
         return finding
     changed_nodes_by_size = by_key((sizes[name].value or 0, name) for name in changed_nodes)
+    # for each deliberate value, one remedy that copies it from the nodes that have it to all others
     copy_remedies = []
     for new_size, sources in changed_nodes_by_size.items():
         targets = [name for name, size in sizes.items() if size.value != new_size]
@@ -386,7 +398,8 @@ def _check_sizes_in_use(
             continue
         unloaded_bytes = unloaded_reservations(node_of(cluster, name))
         for limit, size_in_file in file_limits[name].items():
-            # streams that the server has failed to load need their reservation too, and they are on the disk
+            # streams that the server has failed to load need their reservation too. They are on the disk, and so count
+            # only against max_file
             unloaded = unloaded_bytes if limit == "max_file" else 0
             reported = _usage_of(jetstream.value, limit)
             usage = _Usage(reported.allowed, reported.stored, reported.reserved + unloaded)
@@ -431,9 +444,11 @@ def _too_small_finding(
             *_limit_evidence(limit, {node: size_in_file}, expected),
         ),
         remedies=raise_limit(cluster, node, limit, needed, f"above {size_words(needed)}"),
+        # None keeps the severity of the check, which is a warning
         severity=Severity.ERROR if is_stored or blocks_streams else None,
         from_settings=(key,),
     )
+    # it is the cause of the other findings on this setting
     return replace(finding, explains=(key,))
 
 

@@ -81,8 +81,10 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     if len(node_groups) <= 1:
         return  # all nodes agree
 
+    # the group whose operator all should get: usually the one with the data, else the largest
     nodes_to_keep = group_to_keep(cluster, node_groups)
     nodes_to_change = tuple(sorted(set(operators) - set(nodes_to_keep)))
+    # the finding names the nodes to change, or all nodes if no group is the largest
     suspects = _suspect_nodes(node_groups, nodes_to_change)
     descriptions = {node: _describe_operator(seen.value) for node, seen in operators.items()}
     remedy = share_identity(cluster, nodes_to_keep, nodes_to_change)
@@ -92,6 +94,7 @@ def operator_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "operator"),
         nodes=suspects,
         evidence=side_by_side(operators, descriptions, usual(node_groups, descriptions)),
+        # if unread nodes could still show that the suspects are right, the remedy is to read those instead
         remedies=if_outvoted(cluster, Kind.OPERATOR, suspects, remedy),
     )
 
@@ -139,8 +142,10 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
     if len(node_groups) <= 1:
         return  # all nodes agree
 
+    # the group whose system account all should get: usually the one with the data, else the largest
     nodes_to_keep = group_to_keep(cluster, node_groups)
     nodes_to_change = tuple(sorted(set(system_accounts) - set(nodes_to_keep)))
+    # the finding names the nodes to change, or all nodes if no group is the largest
     suspects = _suspect_nodes(node_groups, nodes_to_change)
     descriptions = {node: short_key(seen.value) for node, seen in system_accounts.items()}
     remedy = share_identity(cluster, nodes_to_keep, nodes_to_change)
@@ -150,6 +155,7 @@ def system_account_mismatch(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "system_account"),
         nodes=suspects,
         evidence=side_by_side(system_accounts, descriptions, usual(node_groups, descriptions)),
+        # if unread nodes could still show that the suspects are right, the remedy is to read those instead
         remedies=if_outvoted(cluster, Kind.SYSTEM_ACCOUNT, suspects, remedy),
     )
 
@@ -183,7 +189,8 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     operators = yield from require(cluster, lambda node: node.operator)
     system_accounts = yield from require(cluster, lambda node: node.system_account)
-    # a node whose own data has another identity did not get the present one from its wizard
+    # omit the nodes whose files or server have another identity than their stored data: theirs was replaced later, and
+    # does not come from their wizard
     data_identity = DataIdentity(cluster)
     with_replaced_identity = {*data_identity.foreign_files, *data_identity.foreign_servers}
     keys_by_node = {}
@@ -196,6 +203,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     if len(node_groups) <= 1:
         return
 
+    # the group whose identity all should get: usually the one with the data, else the largest
     nodes_to_keep = group_to_keep(cluster, node_groups)
     source_node = source_of(cluster, nodes_to_keep)
     nodes_to_change = tuple(sorted(set(keys_by_node) - set(nodes_to_keep)))
@@ -214,6 +222,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
         subject=Subject("cluster", "identity"),
         nodes=nodes_to_change,
         evidence=evidence,
+        # if unread nodes could still show that these nodes are right, the remedy is to read those instead
         remedies=if_outvoted(cluster, Kind.OPERATOR, nodes_to_change, *remedies),
     )
 
@@ -314,6 +323,7 @@ def _advice_on_identity(
     """
     unread_nodes = nodes_with_unknown_data(cluster, (*nodes_to_keep, *other_nodes))
     if not unread_nodes and len(nodes_to_keep) < cluster.majority:
+        # without a majority, an unread node could still change which identity is the most common
         unread_nodes = unread(cluster, Kind.OPERATOR)
     if unread_nodes:
         return (
@@ -321,6 +331,7 @@ def _advice_on_identity(
             "Do not replace an identity before you know it."
         )
 
+    # the amounts of data compare by their numbers of streams first, and then by their messages
     kept_data = weight(cluster, nodes_to_keep)
     other_data = weight(cluster, other_nodes)
     streams = plural(kept_data.all_streams, "stream")

@@ -67,12 +67,13 @@ def lb_node_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     for service in Service:
         pools, pool_gaps = pools_of(cluster, service)
         gaps += pool_gaps
+        # each group must reach all nodes: a pool with several servers, or else all single addresses together
         for pool_group in _groups_to_judge(pools):
             coverage = _compare(cluster, service, pool_group)
             gaps += coverage.gaps
             if coverage.is_fault:
                 yield _coverage_finding(cluster, service, pool_group, coverage)
-    # a service that no load balancer forwards to is not a fault, as long as one forwards to another service
+    # each service that no load balancer forwards to has one ABSENT gap. Report these only if all services have one
     is_nothing_forwarded = sum(gap.missing.state is State.ABSENT for gap in gaps) == len(Service)
     yield from dict.fromkeys(gap for gap in gaps if gap.missing.state is not State.ABSENT or is_nothing_forwarded)
 
@@ -114,7 +115,9 @@ def _compare(cluster: Cluster, service: Service, pools: list[PoolInFile]) -> _No
     """
     ports, unknown_ports = known(cluster, lambda node: port_of(node, service))
     servers = list({server.address.lower(): server for server in _servers_of(pools)}.values())
+    # the reasons why the pools may have servers that the doctor does not know
     gaps = _gaps_of_pools(pools, servers)
+    # `unused` is the reason why a server gets no traffic, and `nodes` are the nodes that its address can mean
     enabled_servers = [server for server in servers if not server.unused]
     listed_nodes = {server.nodes[0] for server in servers if len(server.nodes) == 1}
     reached_nodes = {server.nodes[0] for server in enabled_servers if len(server.nodes) == 1}
@@ -122,16 +125,19 @@ def _compare(cluster: Cluster, service: Service, pools: list[PoolInFile]) -> _No
     ambiguous_counts = Counter(server.nodes for server in enabled_servers if len(server.nodes) > 1)
     possibly_listed_nodes = set(chain.from_iterable(ambiguous_counts))
 
+    # too few servers: nodes that no server can mean, and for each ambiguous set the number that it lacks
     missing_nodes = tuple(sorted(set(ports) - listed_nodes - possibly_listed_nodes))
     missing_among = tuple(
         (len(nodes) - count, nodes) for nodes, count in ambiguous_counts.items() if count < len(nodes)
     )
+    # too many servers: those that fit no node, and those of a set that has more servers than nodes
     with_too_many_servers = {nodes for nodes, count in ambiguous_counts.items() if count > len(nodes)}
     unknown_servers = tuple(
         server
         for server in enabled_servers
         if server.port is not None and (not server.nodes or server.nodes in with_too_many_servers)
     )
+    # servers without traffic, whose node no other server reaches
     disabled_servers = tuple(
         server
         for server in servers
@@ -203,7 +209,11 @@ def _coverage_finding(cluster: Cluster, service: Service, pools: list[PoolInFile
 def _missing_node_flaws(
     cluster: Cluster, service: Service, pools: list[PoolInFile], coverage: _NodeCoverage
 ) -> Iterator[_Flaw]:
-    """Yield a flaw for the nodes that some pools do not list, and one for each ambiguous set with too few servers."""
+    """Yield a flaw for the nodes that some pools do not list, and one for each ambiguous set with too few servers.
+
+    A set of nodes is ambiguous if the addresses in the pools do not tell its nodes apart. Then only the number of
+    missing nodes is known, not their names. The evidence and the changes refer to the first pool.
+    """
     first = pools[0]
     if coverage.missing_nodes:
         listed = ", ".join(server.address for server in _servers_of(pools))
@@ -234,6 +244,7 @@ def _disabled_flaws(pool: PoolInFile, disabled_servers: tuple[PoolServer, ...]) 
 def _unknown_servers_flaw(cluster: Cluster, service: Service, servers: tuple[PoolServer, ...]) -> _Flaw:
     """Return the flaw of a pool that forwards to addresses which are not those of nodes."""
     unknown_addresses = listing(server.address for server in servers)
+    # a server that fits some nodes is here because more servers have such an address than there are such nodes
     may_some_be_nodes = any(server.nodes for server in servers)
     if may_some_be_nodes:
         fault = "not all of which are nodes"

@@ -32,6 +32,8 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
     """Return the fault of the load balancer that a connection to a public address shows.
 
     Return ``None`` if the address works, and ``Missing`` if the failure proves nothing about the load balancer.
+
+    A ``Failure`` has the symptom and the change that repairs it.
     """
     forward_to_nodes = f"forward this address to the {PORTS[path.protocol]} ports of the nodes"
     if path.is_foreign and path.greeting is not None:
@@ -39,7 +41,8 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
         return Failure(f"leads to another cluster: {name}", forward_to_nodes)
     failure = path.failure
     if failure is None:
-        # a server with handshake_first reports tls_required
+        # the greeting came only after a TLS handshake. A server that demands this itself reports tls_required, so
+        # without that flag the TLS is the load balancer's
         is_tls_of_proxy = path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required
         if is_tls_of_proxy:
             symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
@@ -50,7 +53,8 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
             )
         return None
     if path.is_unreachable or failure.state is State.NOT_ASKED:
-        # a file may name a port that only another load balancer uses
+        # no connection came about. That is a fault only if an address that the user gave refuses: an address from a
+        # file may have a port that only another load balancer uses
         if failure.reason is Reason.REFUSED and path.source is PathSource.GIVEN:
             return Failure("refuses connections", "start it, and let it listen on this port")
         return failure
@@ -63,6 +67,7 @@ def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str)
     ``forward_to_nodes`` is the usual change, as an imperative clause. Return ``Missing`` if the failure proves
     nothing.
     """
+    # the sentence on the failure without its address, which the finding names itself
     symptom = Missing(failure.state, failure.detail, "", failure.reason).why
     if path.stage is Stage.LOGIN:
         return Failure(
@@ -70,6 +75,7 @@ def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str)
         )
     if path.stage is Stage.TLS:
         return _in_tls(path, failure, symptom)
+    # a gateway error, such as HTTP 502, means that the load balancer has got no response from a node
     is_gateway_error = path.status in _GATEWAY_STATUSES
     if path.status is not None and not is_gateway_error and path.stage is not Stage.GREETING:
         return _by_status(path, path.status, forward_to_nodes)
@@ -98,6 +104,8 @@ def _by_status(path: ClientPath, status: int, forward_to_nodes: str) -> Failure 
     """Judge an HTTP response that is not an error of a gateway; ``Missing`` if it may be intended, as a login is.
 
     ``is_from_server`` means that a node has sent the response: only a NATS server sends Sec-WebSocket-Version.
+
+    A ``Failure`` has the symptom and the change that repairs it. ``forward_to_nodes`` is the usual change.
     """
     if path.is_redirect_loop:
         return Failure("redirects to itself", "remove the redirect for requests that already came with https")

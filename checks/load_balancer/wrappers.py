@@ -29,7 +29,7 @@ from ..common.settings import is_on, setting_of
 from ..common.wording import listing, verb
 from .common import LABELS, SOURCE, PoolInFile, change
 
-_SWITCHES = {
+_HOW_TO_REMOVE_WRAPPER = {
     ("nginx", Wrapper.TLS): "use http:// in proxy_pass, or remove proxy_ssl",
     ("nginx", Wrapper.PROXY): "remove proxy_protocol from this server",
     ("HAProxy", Wrapper.TLS): "remove ssl from the server lines",
@@ -41,7 +41,7 @@ _SWITCHES = {
     (LABELS, Wrapper.TLS): "remove https and tls from the labels loadbalancer.server, and rename the service",
     (LABELS, Wrapper.PROXY): "remove the label loadbalancer.proxyprotocol, and rename the service",
 }
-_PASS_THROUGH = {
+_HOW_TO_PASS_TLS_THROUGH = {
     "nginx": "remove ssl from the listen line",
     "HAProxy": "remove ssl and crt from the bind line",
     "Caddy": "remove the tls handler from the route",
@@ -56,6 +56,8 @@ def unexpected(
     """Report TLS or a PROXY header that a load balancer sends to nodes which do not expect it, and so disconnect.
 
     If no node is known to refuse it, yield a gap for each node whose settings are unknown.
+
+    These two are the wrappers of the ``forwarding``, which leads to the pool ``placed``.
     """
     for wrapper, where in forwarding.wrappers:
         expects_by_node, gaps = known(cluster, partial(_expects, service=service, wrapper=wrapper))
@@ -71,6 +73,7 @@ def unexpected(
             nodes = listing(refusing_nodes)
             fault = f"{verb(len(refusing_nodes), 'does', 'do')} not expect it"
             detail = f"Every connection through it to {nodes} will fail."
+        # a node can have proxy_protocol on, and still not read the header on this port; the detail then says why
         has_proxy_setting = any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing_nodes)
         if wrapper is Wrapper.PROXY and has_proxy_setting:
             fault = "cannot read it"
@@ -80,7 +83,7 @@ def unexpected(
             detail=detail,
             subject=Subject("setting", f"{placed.path}: {forwarding.title}: {wrapper.name}"),
             evidence=EvidenceEntry(SOURCE, where, "the plain protocol", wrapper.value),
-            remedies=change(placed, where, _SWITCHES[placed.program, wrapper]),
+            remedies=change(placed, where, _HOW_TO_REMOVE_WRAPPER[placed.program, wrapper]),
             severity=Severity.ERROR,
         )
 
@@ -98,14 +101,17 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
     A NATS client waits for the server's greeting instead. That is an error if a node requires TLS, a note if the
     nodes allow such a proxy with allow_non_tls, and otherwise a warning. Return ``None`` if the load balancer does
     not end TLS, or if it encrypts again toward nodes whose clients may begin with the handshake anyway.
+
+    ``forwarding`` is the part of the load balancer's configuration that leads to the pool ``placed``.
     """
     tls_listeners = [listener for listener in forwarding.listeners if listener.tls]
+    # wrappers are what the load balancer adds on its connections to the nodes
     encrypts_again = Wrapper.TLS in dict(forwarding.wrappers)
     if not tls_listeners or (encrypts_again and any(map(may_begin_with_tls, cluster.nodes))):
         return None
-    instruction = _PASS_THROUGH[placed.program]
+    instruction = _HOW_TO_PASS_TLS_THROUGH[placed.program]
     if encrypts_again:
-        instruction += f"; {_SWITCHES[placed.program, Wrapper.TLS]}"
+        instruction += f"; {_HOW_TO_REMOVE_WRAPPER[placed.program, Wrapper.TLS]}"
     remedy = change(placed, tls_listeners[0].where, instruction)
     severity = Severity.ERROR
     detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out."

@@ -93,6 +93,7 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     # a node whose state is unknown was counted as up
     is_count_exact = quorum.members <= running.keys()
     at_most = "" if is_count_exact else "at most "
+    # the meta group can have other peers than the nodes, such as a removed one
     voters = "nodes" if quorum.size == cluster.size else "peers"
     title = (
         f"Quorum is lost: {at_most}{up_count} of {quorum.size} {voters} "
@@ -100,6 +101,8 @@ def quorum_lost(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
     removed_peers = _mention_removed_peers([peer.name for peer in quorum.removed])
     detail = f"{_describe_down(cluster, down)}.{removed_peers} Replicated streams need a quorum for writes."
+    # the last resorts shrink the cluster to the nodes that are up, so the state of every peer must be known, and no
+    # peer may be in another cluster behind a gateway
     can_go_on_without = up_count > 0 and is_count_exact and not quorum.remote
     last_resorts = _without_quorum(cluster, up_count) if can_go_on_without else ()
     yield _outage_finding(cluster, running, down, title, detail, *last_resorts)
@@ -157,6 +160,7 @@ def quorum_at_risk(cluster: Cluster) -> Iterator[Finding | Gap]:
     quorum = quorum_of(cluster)
     up_count = quorum.votes(quorum.members - {*down})
     if down and not gaps and up_count == quorum.needed:
+        # the meta group can have other peers than the nodes, such as a removed one
         voters = "nodes" if quorum.size == cluster.size else "peers"
         yield _outage_finding(
             cluster,
@@ -196,12 +200,14 @@ def node_down(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps
     down = _down_nodes(running)
     quorum = quorum_of(cluster)
+    # peers of the meta group that are up, or whose state is unknown; each gap is one node of unknown state
     not_down = quorum.votes(quorum.members - {*down})
     has_spare_node = not_down > quorum.needed
     # QU002 reports a bare majority only if the state of every node is known
     is_unproven_majority = bool(gaps) and not_down == quorum.needed
     if down and (has_spare_node or is_unproven_majority):
         unknown = f", the state of {len(gaps)} is unknown" if gaps else ""
+        # the meta group can have other peers than the nodes, such as a removed one
         voters = "nodes" if quorum.size == cluster.size else "peers"
         yield _outage_finding(
             cluster,
@@ -249,8 +255,10 @@ def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[
 
     The mirrors of system buckets in users' accounts do not matter, because Symphony creates them again.
     """
+    # a server that has a process, or is loading its streams, may be back soon
     if any(node.loading or node.has_process for node in cluster.nodes if node.name in down):
         return False
+    # "emptied" nodes are down, and have lost their disk with the only copy of a stream
     if any(name in Prediction(cluster).emptied for name in down):
         return False  # its machine exists, and DL003 fills its new disk
     for key in unavailable:
@@ -275,6 +283,8 @@ def _outage_finding(
 
     The remedies replace lost machines and start the nodes. If a quorum is left and streams wait for nodes that may
     never return, one more remedy gives these nodes up.
+
+    ``detail`` is the first sentence of the finding's detail. ``last_resorts`` are listed after the start of the nodes.
     """
     quorum = quorum_of(cluster)
     has_quorum = quorum.votes(quorum.members - {*down}) >= quorum.needed
@@ -286,15 +296,19 @@ def _outage_finding(
         sentences.append(f"Unavailable until {listing(down)} {verb(len(down), 'is', 'are')} up: {streams}.")
     sentences += _describe_logs(cluster, down, fatal_lines)
 
+    # `join --replace` for the machines that are lost; empty if there are none
     replacements = replace_machines(cluster)
     remedies = (*replacements, *bring_up(cluster, down), *last_resorts)
     if has_quorum and remedies and _blocks_streams(cluster, down, unavailable):
         giving_up = give_up_nodes(cluster, down)
         removes_nodes = any(isinstance(step, Doctor) and step.command == "remove-node" for step in giving_up.commands)
+        # giving up is offered beside a replacement only if it uses remove-node. Otherwise state what a replacement
+        # loses
         if replacements and not removes_nodes:
             sentences.append(f"A replacement {removal_loss(cluster, down)}.")
         else:
             remedies += (giving_up,)
+    # the nodes may be up, and only their host names fail. No remedy may then treat them as lost
     if resolve_names := _remedy_for_unresolved_names(cluster, down):
         title = f"Quorum is lost: the host names of {listing(down)} do not resolve"
         remedies = (resolve_names, *bring_up(cluster, down))
@@ -326,6 +340,7 @@ def _describe_logs(cluster: Cluster, down: tuple[str, ...], fatal_lines: dict[st
     for node in down_nodes:
         if node.name in fatal_lines:
             continue
+        # a fatal line is outdated if its cause has been removed since
         if outdated_line := outdated_fatal_line(node):
             sentences.append(f"{node.name} stopped with: {outdated_line.text}. The cause seems to be gone.")
         logs = items_of(node.log)
@@ -395,7 +410,7 @@ def even_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
     if size % 2:
         return
     if not any(isinstance(node.nats_config, Seen) or isinstance(node.server, Seen) for node in cluster.nodes):
-        # only configured routes name a node that is down or cut off
+        # without a nats.config or a server's report, nodes that are down or cut off may be missing from the count
         yield Gap(None, Missing.of(Reason.UNKNOWN, detail="the number of nodes"))
         return
     tolerated_failures = size - cluster.majority

@@ -112,6 +112,7 @@ def log_repeated_complaint(
     for node in cluster.nodes:
         if node.name in logs:
             node_logs += ((node, log) for log in logs[node.name].value)
+    # the times of starts, stops, elections, reloads and reconnections
     disturbances = list(_disturbances(cluster, (log for _, log in node_logs)))
     complaints: list[_Complaint] = []
     for node, log in node_logs:
@@ -120,7 +121,9 @@ def log_repeated_complaint(
         if log.stopped:
             continue
         in_log = _complaints_in_log(cluster, node, log, disturbances, least_lines, lasts_seconds)
+        # `pause` is the time in seconds from the last such line to the end of the log
         recent = [complaint for complaint in in_log if (complaint.pause or 0.0) <= recent_seconds]
+        # drop the summary of a kind of line if another complaint names the stream or account
         complaints += _most_specific(recent)
     for subject, of_subject in _by_subject(cluster, complaints).items():
         yield _finding(cluster, subject, of_subject)
@@ -138,15 +141,20 @@ def _disturbances(cluster: Cluster, logs: Iterable[Log]) -> Iterator[float]:
 def _complaints_in_log(
     cluster: Cluster, node: Node, log: Log, disturbances: list[float], least_lines: float, lasts_seconds: float
 ) -> Iterator[_Complaint]:
-    """Yield the lines that a log repeats often enough after the cluster had settled from its last disturbance."""
+    """Yield the lines that a log repeats often enough after the cluster had settled from its last disturbance.
+
+    ``disturbances`` are the times of events after which servers complain for a while, such as elections. A line must
+    occur ``least_lines`` times. To count as ongoing, it must last ``lasts_seconds`` or come in a burst.
+    """
     if not log.repeated:
         return
     log_end = end_of(cluster, node, log) or inf
+    # a disturbance long after the end of the log cannot have caused its lines
     last_disturbance = max((time for time in disturbances if time <= log_end + _SETTLING_SECONDS), default=-inf)
     for line in log.repeated:
         if line.is_refusal and isinstance(node.lost_clients, Seen):
             continue  # SV010 has the server's own list of these clients
-        # no election causes or ends an invalid request
+        # only lines after this time count. For an invalid request all do, because no election causes or ends it
         calm_at = -inf if line.request_flaw else last_disturbance + _SETTLING_SECONDS
         if complaint := _as_complaint(node.name, line, calm_at, log_end, least_lines, lasts_seconds):
             yield complaint
@@ -161,6 +169,7 @@ def _as_complaint(
     A routine line, which healthy servers write for a while, is a complaint only if it has continued for a minute.
     """
     if not line.times:
+        # the log has no times, so only the count can decide
         is_frequent = line.count >= least_lines and not line.is_routine
         return _Complaint(node, line, None, is_ongoing=False) if is_frequent else None
     times = sorted(time for time in line.times if time > calm_at)
@@ -174,6 +183,7 @@ def _as_complaint(
     lasted = times[-1] - first_at
     usual_interval = (times[-1] - times[0]) / len(times)
     pause = max(0.0, log_end - times[-1])
+    # the line continues if the log has missed only a few of its usual intervals, within fixed bounds
     continues = pause <= min(_MAX_PAUSE_SECONDS, max(_MIN_PAUSE_SECONDS, _MISSED_INTERVALS * usual_interval))
     if line.is_routine:
         return _Complaint(node, line, pause, is_ongoing=True) if continues and lasted >= _ROUTINE_SECONDS else None
@@ -196,7 +206,11 @@ def _names_object(line: RepeatedLine) -> bool:
 
 
 def _by_subject(cluster: Cluster, complaints: list[_Complaint]) -> dict[Subject, list[_Complaint]]:
-    """Group complaints by their stream, else by their account, else by their pattern."""
+    """Group complaints by their stream, else by their account, else by their pattern.
+
+    A line that names no account gets the account of its stream, if exactly one stream has that name or Raft group. The
+    pattern is the text of a line without its names and numbers.
+    """
     streams_by_name = _streams_named_in(cluster, complaints)
     by_subject: dict[Subject, list[_Complaint]] = {}
     for complaint in complaints:
@@ -237,6 +251,7 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
     )
     worst = complaints[0]
     nodes = tuple(sorted({complaint.node for complaint in complaints if complaint.is_ongoing is worst.is_ongoing}))
+    # set only for a line about an invalid request of a client; "field" means that it has an unknown field
     request_flaw = worst.line.request_flaw
     is_field_ignored = request_flaw == "field" and all(
         _ignores_fields(node) for node in cluster.nodes if node.name in nodes
@@ -261,8 +276,10 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
             for complaint in complaints[:_MAX_EVIDENCE]
         ),
         remedies=remedies,
+        # None keeps the severity of the check
         severity=None if worst.is_ongoing and not is_field_ignored else Severity.INFO,
     )
+    # any other line may be in the table of known errors, which adds a cause and a remedy
     return finding if request_flaw else _with_cause(finding, worst)
 
 

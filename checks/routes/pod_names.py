@@ -70,6 +70,7 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
     stateful_set = stateful_set_of(cluster)
     if stateful_set is None:
         yield from gaps_of(cluster, Kind.POD)
+        # the StatefulSet was not read, so derive what is possible from its pods
         stateful_set = yield from _inferred_from_pods(cluster)
     if stateful_set is None:
         return
@@ -82,6 +83,7 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
         EvidenceEntry(node.name, place_of(stateful_set), "a probe that passes without a quorum", quorum_probes[0].path)
         for node, _ in pods_of(cluster)
     ]
+    # first cause: each pod starts only after the previous one is ready
     if stateful_set.starts_in_order:
         has_too_few_pods = len(stateful_set.pods) <= stateful_set.replicas // 2
         yield _deadlock(
@@ -93,6 +95,7 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedy=change_probes(cluster, stateful_set, quorum_probes),
             is_deadlocked=bool(waiting_nodes) and has_too_few_pods,
         )
+    # second cause: the routes use a Service that hides the pods until they are ready
     service = stateful_set.service
     if isinstance(service, Missing):
         yield Gap(None, service)
@@ -108,6 +111,7 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
             cause=f"It lacks publishNotReadyAddresses, and the {probe_field} of the pods needs a quorum.",
             evidence=evidence,
             remedy=change_object("Set publishNotReadyAddresses in the Service", stateful_set.namespace, *patch),
+            # the deadlock has happened if two waiting nodes have no route to each other
             is_deadlocked=service.value.selects_pods and _are_apart(waiting_nodes),
         )
 
@@ -123,12 +127,15 @@ def _inferred_from_pods(cluster: Cluster) -> Generator[Gap, None, StatefulSet | 
     """
     pods = list(pods_of(cluster))
     for node, pod in pods:
+        # `ready_probe` is set only if the probe needs a quorum
         if pod.ready_probe is None:
             continue
         yield from gaps_in(node.name, pod.starts_in_order, pod.services)
+        # `hidden_by` is the headless Service that publishes the pod's name only while it is ready; empty for none
         service = GoverningService(exists=True, is_headless=bool(pod.hidden_by), selects_pods=True)
         return StatefulSet(
             namespace=pod.namespace,
+            # the workload is "KIND NAME"
             name=pod.workload.partition(" ")[2],
             container=pod.container,
             replicas=cluster.size,
@@ -151,7 +158,11 @@ def _deadlock(
     *,
     is_deadlocked: bool,
 ) -> Finding:
-    """Report an object that waits until a pod is ready: as the cause of an outage, or else as a precaution."""
+    """Report an object that waits until a pod is ready: as the cause of an outage, or else as a precaution.
+
+    ``is_deadlocked`` means that the pods are waiting now. The finding then explains the findings on the outage.
+    Otherwise it is a warning for the nodes that run in pods.
+    """
     consequence = "So the cluster cannot start." if is_deadlocked else "If most pods stop, they cannot start again."
     finding = node_finding(
         title=title,
@@ -231,6 +242,7 @@ def _wrong_domain(
     else:
         mistake = f"Service {service} instead of {stateful_set.service_name}"
     count = len({route.address for _, route in routes})
+    # two running nodes have no route to each other
     is_split = _are_apart([node for node in cluster.nodes if node.is_up])
     consequence = "" if is_split else " The servers are connected now, but may not be after their next start."
     has_no_route = any(why_no_route_resolves(cluster, node) for node, _ in routes)
@@ -244,8 +256,10 @@ def _wrong_domain(
             for node, route in routes
         ),
         remedies=_replace_domain(routes, domain, right_domain),
+        # None keeps the severity of the check
         severity=None if is_split or has_no_route else Severity.WARNING,
     )
+    # it is the cause of the findings on missing routes, and on a nats.config that is not loaded (CF011)
     return replace(finding, explains=(*OF_MISSING_ROUTES, "CF011"))
 
 
@@ -305,6 +319,7 @@ def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
         title = f"Service {name} does not exist, although StatefulSet {stateful_set.name} names it in spec.serviceName"
         remedy = _create_service(stateful_set)
     running = [node for node in cluster.nodes if node.is_up]
+    # two running nodes have no route to each other, so the fault has an effect already
     is_split = _are_apart(running)
     consequence = "" if is_split else " A pod that restarts will not find the others."
     finding = node_finding(

@@ -26,8 +26,10 @@ from symphony_doctor.internal_api import node_finding, require, restrict_file
 
 from ..common.wording import listing
 
-_UNKNOWN = Missing.of(Reason.UNKNOWN, detail="the mode of symphony.config on the node's host")
-_COPY = Missing.of(Reason.NOT_GIVEN, detail="unit or process uses the directory, so it may be a copy with other modes")
+_MODE_IS_UNKNOWN = Missing.of(Reason.UNKNOWN, detail="the mode of symphony.config on the node's host")
+_MAY_BE_A_COPY = Missing.of(
+    Reason.NOT_GIVEN, detail="unit or process uses the directory, so it may be a copy with other modes"
+)
 
 
 @check(
@@ -62,9 +64,9 @@ def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
         access = configs[node.name].value.access
         is_installed = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
         if access is None:
-            unknown_modes[node.name] = _UNKNOWN
+            unknown_modes[node.name] = _MODE_IS_UNKNOWN
         elif access.is_public and not is_installed:
-            unknown_modes[node.name] = _COPY
+            unknown_modes[node.name] = _MAY_BE_A_COPY
         elif access.is_public:
             readable_files[node.name] = access
     # no option of the doctor would supply these, so they are not gaps of a node

@@ -128,6 +128,7 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
         f"Restart Symphony on {node} while the cluster has a quorum, so that it creates the missing buckets",
         restart_commands((node,)),
         Risk.DISRUPTIVE,
+        # the restart leaves such mirrors behind, so `fix` also selects JS008, which repairs them
         brings=("JS008",) if mirrors else (),
         costs=("The buckets come back without their former data",),
     )
@@ -139,6 +140,8 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
     if is_saved(cluster, streams):
         return restore, create
 
+    # without a known backup, creating comes first. Before it, offer to read the unread nodes with mirrors, to learn
+    # whether these can be rebuilt
     mirror_nodes: set[str] = set()
     for mirror in mirrors:
         mirror_nodes |= mirror.listed_by | mirror.assigned

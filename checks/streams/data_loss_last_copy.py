@@ -91,10 +91,13 @@ def last_copy(cluster: Cluster, *, restart_seconds: int = 300) -> Iterator[Findi
     if prediction.is_whole:
         return
     yield from _unreachable_findings(cluster, prediction, restart_seconds)
+    # nodes that are down and have lost their disk, with the streams that only they had
     for name, streams in sorted(prediction.emptied.items()):
+        # the node is one of a majority with empty stores, or its next start would use another store directory
         if name in prediction.empty_majority or name in prediction.store_changes:
             continue  # DL002 and DL004 report these with their cause
         yield _emptied_disk_finding(cluster, name, streams, has_other_store=name in prediction.unused)
+    # nodes that will delete streams, because they start under another server_name
     for name, streams in sorted(prediction.renamed.items()):
         yield _pending_rename_finding(cluster, name, streams)
 
@@ -122,6 +125,7 @@ def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seco
         are_all_renamed = all(name in renamed_by_peer_name for name in replica_nodes)
         if are_all_renamed and on_any_disk.isdisjoint(streams):
             deleted += streams
+        # all stores were read, and one still has such a stream, which the server can serve under its former name
         elif are_all_renamed and not unread(cluster, Kind.STORE):
             servers = [renamed_by_peer_name[name] for name in replica_nodes]
             yield _former_name_finding(replica_nodes, tuple(sorted(streams)), sorted(servers))
@@ -144,7 +148,8 @@ def _only_copy_finding(
     not read, the title only claims that the streams are placed there, and the remedy is to read it. Otherwise the
     remedy is to replace or start these nodes.
     """
-    # the disk of such a node may have been replaced; and if one server was renamed, any other may have been too
+    # read the store of each replica node, because its disk may have been replaced. If one of them was renamed, any
+    # other server may have been too, so read all stores
     is_any_renamed = any(name in renamed for name in replica_nodes)
     nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in replica_nodes or is_any_renamed]
     if nodes_to_read:
@@ -213,7 +218,11 @@ def _give_up_removed(
 def _emptied_disk_finding(
     cluster: Cluster, name: str, streams: tuple[StreamKey, ...], *, has_other_store: bool
 ) -> Finding:
-    """Return the finding on a stopped node whose disk is empty, and that had the only copies of some streams."""
+    """Return the finding on a stopped node whose disk is empty, and that had the only copies of some streams.
+
+    With ``has_other_store``, the node has an unused store elsewhere, which may have the streams. The finding then does
+    not claim that they are lost.
+    """
     emptied = "store" if has_other_store else "disk"
     return node_finding(
         title=f"{name} had the only copy of {plural(len(streams), 'stream')}, and its {emptied} is now empty",
@@ -362,6 +371,7 @@ def _unreachable_streams(
         return is_removed or peer in down_name_by_peer
 
     streams_by_replica_nodes: dict[tuple[str, ...], list[StreamKey]] = {}
+    # `copies` has for each stream the ids of the peers with a complete copy
     for key, peers in prediction.copies.items():
         are_all_unreachable = peers and all(is_unreachable(peer) for peer in peers)
         is_expected_back = peers & returning_peers

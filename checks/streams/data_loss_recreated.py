@@ -76,6 +76,7 @@ def _finding(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Fi
     """
     store = node.store.get()
     began = time_words(store.began_at)
+    # possible copies: another store of the node, a restore point, a store that was moved aside, or an unmounted disk
     may_have_copy = bool(store.unused or store.restore_points or store.replaced or store.unmounted)
     outcome = "are not in it" if may_have_copy else "are lost"
     return node_finding(
@@ -102,7 +103,9 @@ def _restore(cluster: Cluster, node: Node, streams: tuple[StreamKey, ...]) -> Re
     if isinstance(cluster.backups, Seen):
         backups = cluster.backups.value
         from_before_loss = tuple(backup for backup in backups.streams if backup.started_at < store.began_at)
+        # the remedy chooses among the backups of the cluster, so give it a cluster with only the older ones
         cluster = replace(cluster, backups=replace(cluster.backups, value=replace(backups, streams=from_before_loss)))
+    # a restore must replace the streams that came back empty, and so discards what they have received since
     with_new_messages = [
         StreamKey(position.account, position.stream) for position in store.recreated if position.last_sequence
     ]

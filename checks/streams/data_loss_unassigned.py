@@ -205,29 +205,49 @@ def _saving_remedies(
     if not main_nodes_with_streams:
         return (share_identity(cluster, main_nodes, foreign_nodes),)
     if foreign_nodes_with_streams:
-        primary = source_of(cluster, main_nodes_with_streams)
-        # join needs the primary running; started beside another main node, it would get a leader and delete its streams
-        can_primary_run = len(main_nodes) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
-        if len(main_nodes_with_streams) == 1 and can_primary_run:
-            directories = join_arguments(cluster, primary)
-            if directories is not None:
-                return (keep_one(cluster, primary, foreign_nodes_with_streams, directories),)
+        join = _join_to_only_main_node(cluster, main_nodes, main_nodes_with_streams, foreign_nodes_with_streams)
+        if join is not None:
+            return (join,)
         if is_new_cluster:
-            # save only the streams of the identity that is kept
+            # from here on, save only the streams of the identity that is kept
             main_streams = held_by(cluster, *main_nodes_with_streams)
             names = main_nodes_with_streams
             streams = tuple(key for key in streams if key in main_streams)
-    preparation = prepare_start(cluster, names)
-    if preparation:
-        return (preparation,)
+    config_correction = prepare_start(cluster, names)
+    if config_correction:
+        return (config_correction,)
+    # `adopt` is the remedy with which `fix` keeps the files of the streams, and restores them
     if _is_any_replicated(cluster, streams):
         # a server that runs alone does not load replicated streams, so it cannot back them up
         return (adopt(names, streams),)
     backup = _backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster)
-    # only the printed steps give other nodes the identity too
+    # `adopt` is not offered if the backup has its own action, `join`. Nor is it with foreign nodes, because only the
+    # printed steps give them the identity too
     if backup.action or foreign_nodes:
         return (backup,)
     return (adopt(names, streams), backup)
+
+
+def _join_to_only_main_node(
+    cluster: Cluster,
+    main_nodes: tuple[str, ...],
+    main_nodes_with_streams: tuple[str, ...],
+    foreign_nodes_with_streams: tuple[str, ...],
+) -> Remedy | None:
+    """Return the remedy that keeps the data of one node, the primary, and joins the other nodes to it.
+
+    Main nodes have the NATS operator that the cluster keeps, and foreign nodes have another. Return ``None`` if
+    several main nodes have streams, if the primary cannot run safely, or if `join` cannot be given all nodes.
+    """
+    primary = source_of(cluster, main_nodes_with_streams)
+    # join needs the primary running; started beside another main node, it would get a leader and delete its streams
+    can_primary_run = len(main_nodes) == 1 or any(node.is_up for node in cluster.nodes if node.name == primary)
+    if len(main_nodes_with_streams) != 1 or not can_primary_run:
+        return None
+    directories = join_arguments(cluster, primary)
+    if directories is None:
+        return None
+    return keep_one(cluster, primary, foreign_nodes_with_streams, directories)
 
 
 def _system_account_remedies(cluster: Cluster, names: tuple[str, ...]) -> tuple[Remedy, ...]:
@@ -236,6 +256,7 @@ def _system_account_remedies(cluster: Cluster, names: tuple[str, ...]) -> tuple[
     If their files have the identity of another cluster, the files are restored. Otherwise the meta group is moved to
     the new account if that is possible, or else the former account is set again.
     """
+    # compares the identity in each node's files with the one that its stored data belongs to
     identity = DataIdentity(cluster)
     if not identity.foreign_files.keys().isdisjoint(names):
         return restore_identity(cluster, identity)
@@ -299,15 +320,15 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the streams are restored, and `nats stream ls -a` lists them.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    # a stream that exists again is not reported
-    existing = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
-    # DL009 reports the streams of which the doctor has a copy
-    existing.update(distinct_streams(lost_streams(cluster).values()))
+    # two kinds of streams are not reported here. First, those that exist again
+    not_reported = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
+    # second, those of which the doctor has a copy: DL009 reports them
+    not_reported.update(distinct_streams(lost_streams(cluster).values()))
     node_events: list[tuple[str, LogEvent]] = []
     for name, node_logs in sorted(logs.items()):
         for log in node_logs.value:
             deletions = _deletions(node_of(cluster, name), log)
-            node_events += [(name, event) for event in deletions if logged_stream(event.about) not in existing]
+            node_events += [(name, event) for event in deletions if logged_stream(event.about) not in not_reported]
     if not node_events:
         return
     nodes = tuple(dict.fromkeys(name for name, _ in node_events))
@@ -349,6 +370,7 @@ def _deletions(node: Node, log: Log) -> Iterator[LogEvent]:
     for event in log.events:
         # for a deletion, the log parser uses `peer` to mark that the meta group was new
         if event.kind is LogKind.STREAM_DELETED and event.peer == NEW_META_GROUP:
+            # `about` names the stream or consumer, so each is reported once
             logged_deletions[event.about] = event
     yield from logged_deletions.values()
     if isinstance(node.stream_directories, Seen) and node.stream_directories.lacking is None:

@@ -81,11 +81,13 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
             nodes_by_stream.setdefault(key, []).append(node)
     if not nodes_by_stream:
         return
+    # a server that has just started may still be electing leaders, so nothing is proven yet
     startup_gaps = tuple(electing(cluster, settling_seconds))
     if startup_gaps:
         yield from startup_gaps
         return
 
+    # by node and stream, the error that the health check reports
     health_reasons = {node.name: missed_streams(node.health) for node in cluster.nodes}
     for (account, name), nodes in sorted(nodes_by_stream.items()):
         failures = {}
@@ -122,6 +124,7 @@ def _finding(cluster: Cluster, subject: Subject, nodes: list[str], failures: dic
         first_node = min(failures)
         error = failures[first_node].actual
         detail += f" Reported by {first_node}: {error}."
+        # _LACK_OF_ROOM is the server's text for a storage limit that is too low
         task = (
             "Raise the storage limit of the account or the server" if _LACK_OF_ROOM in error else "Correct that error"
         )
