@@ -91,6 +91,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     given_logs = sorted(_of_type(observed, GivenLog), key=lambda log: log.path)
     route_probes = sorted(_of_type(observed, RouteProbe), key=_failure_last)
 
+    # the servers of other clusters, by server id
     foreign = foreign_answers(files, answers, listings)
     answers = [answered for answered in answers if answered.server_id not in foreign]
     files = _without_foreign_hosts(files, foreign)
@@ -99,14 +100,14 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
         answers=answers,
         unreachable=unreachable_servers(files, answers),
         foreign=foreign,
-        # to identify a node, a probe that got an answer wins
+        # the last probe of an address wins, and failed ones are sorted last. To identify a node, prefer an answer
         route_greetings={probe.address: probe.answer for probe in reversed(route_probes)},
         port_probes=sorted(_of_type(observed, PortProbe), key=repr),
     )
     members, routes, duplicate_messages = _identify_nodes(files, evidence, scope)
     members = with_ui(members, _of_type(observed, UiAnswers))
 
-    # for the checks, a probe that failed wins
+    # for the checks, prefer a probe that failed, which is worth a finding
     greeting_by_address = {probe.address: probe.answer for probe in route_probes}
     certificate_by_address = {probe.address: probe.certificate for probe in route_probes}
     account_jwts = _best_evidence([pack.tokens for pack in _of_type(observed, ResolverPack)])
@@ -125,6 +126,7 @@ def assemble(observations: Iterable[Observation], observed_at: float, scope: Sco
     return replace(
         _with_cluster_wide_evidence(build_cluster(nodes, observed_at), observed, scope),
         foreign_servers=foreign_servers(merged_nodes, foreign),
+        # sentences on what was requested or found, and belongs to no node
         unseen=(*unreachable_addresses(members, answers), *duplicate_messages, *unread_logs(given_logs)),
         listings=listings,
     )
@@ -165,6 +167,9 @@ def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: Sc
 
     Such a host belongs to the node that other evidence shows at its address. If there is none, it is a further node,
     unless it was only presumed to be one and nothing ties it to this cluster.
+
+    A host is presumed if nothing but a route names it as a node's host. It is tied to this cluster if its store shares
+    a peer of the meta group with the stores of the other nodes.
     """
     unread_hosts = [node for node in files if is_unread_host(node)]
     read_nodes = [node for node in files if not is_unread_host(node)]
@@ -180,6 +185,7 @@ def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: Sc
     if further_nodes:
         # more nodes can change all matches, so begin again
         members, routes, duplicate_messages = _match_files_and_servers([*read_nodes, *further_nodes], evidence, scope)
+        # the new match lacks the unread hosts that belong to a node, so attach them again
         matched_hosts = (host for host in unread_hosts if host not in unmatched_hosts)
         members, _ = with_unread_hosts(members, routes, matched_hosts)
     return _Membership(members, routes, duplicate_messages)
@@ -204,6 +210,7 @@ def _with_cluster_wide_evidence(cluster: Cluster, observed: list[Observation], s
     cluster_info = _best_evidence([answer.info for answer in _of_type(observed, ServiceAnswer)])
     extensions = _best_evidence([answer.extensions for answer in _of_type(observed, ExtensionAnswers)])
     backups = _best_evidence([directory.backups for directory in _of_type(observed, BackupDirectory)])
+    # the reasons for absent evidence: what the user did not give, or that the run is offline
     no_cluster_info = scope.why(Reason.NOT_GIVEN, "credentials of an account with access to it (a second --creds)")
     no_extensions = scope.why(Reason.NOT_GIVEN, "extensions in the inventory, with credentials of their account")
     return replace(
@@ -253,6 +260,7 @@ def _in_stable_order(answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
     def server_key(answered: ServerAnswers) -> tuple[bool, bool, str, str, str, str]:
         # of two servers with one name, the one at the address that nats.config names is the node's, and comes first
         return (
+            # False sorts first: a server that belongs to a node's directory, then one whose address was not discovered
             answered.directory is None,
             answered.is_found,
             answered.address,

@@ -114,6 +114,7 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
     for (account, _), evidence in groupby(_evidence_by_stream(nodes), key=itemgetter(0)):
         replicas: list[_Replica] = []
         nodes_with_directory: tuple[str, ...] = ()
+        # an item is a stream with its configuration, or only a directory of that name
         for _, node_names, item in evidence:
             if isinstance(item, HeldStream):
                 replicas.append((node_names, item))
@@ -122,6 +123,7 @@ def _streams(nodes: tuple[Node, ...], account_names: dict[str, str]) -> tuple[St
         if not replicas:
             continue
         stream = merger.merge(account, replicas, nodes_with_directory)
+        # the remains of a deleted stream merge to None
         if stream is not None:
             streams.append(stream)
     return tuple(streams)
@@ -164,6 +166,8 @@ class _StreamMerger:
             if replica.state.leader:
                 named_leaders.add(replica.state.leader)
             if not is_from_leader:
+                # the report is the leader's if it names one of its own nodes as the leader; after that, none replaces
+                # it
                 is_from_leader = replica.state.leader in map(self._server_names.get, node_names)
                 if is_from_leader or chosen is None:
                     chosen = replica
@@ -176,6 +180,7 @@ class _StreamMerger:
             config=chosen.config,
             state=chosen.state,
             by_leader=is_from_leader,
+            # equal values are shared between streams, to save memory
             leaders=self._interned_leaders.setdefault(leaders, leaders),
             listed_by=self._node_set(listed_by),
             directories=self._node_set(nodes_with_directory),

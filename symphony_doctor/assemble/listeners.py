@@ -19,6 +19,7 @@ from symphony_doctor.model.listeners import ALL_INTERFACES, DEFAULT_UI_PORT, Lis
 def listeners_of(node: Node, server_name: Evidence[str], routes: RouteMap) -> Evidence[Listeners]:
     """Return the hosts, names and ports at which a node can be reached, or ``Missing`` if no source has any."""
     sources = (node.nats_config, node.server, node.symphony_config)
+    # the first source that was read only gives the result its place
     first_source = next((source for source in sources if isinstance(source, Seen)), None)
     if first_source is None and node.client_url is None:
         return _why_port_is_unknown(node)
@@ -75,6 +76,7 @@ def _websocket_port(node: Node) -> Evidence[int]:
         listen = node.nats_config.value.websocket
         if listen is not None:
             return Seen(listen.port, listen.where)
+        # either the block could not be evaluated, which `lacking` reports, or the file has none
         return node.nats_config.value.lacking("websocket") or Missing.of(
             Reason.LACKS, node.nats_config.where, "websocket block", "nats.config"
         )
@@ -96,6 +98,7 @@ def _client_port(node: Node) -> Evidence[int]:
         if port is not None:
             return Seen(port, node.client_url)
     if isinstance(node.nats_config, Seen):
+        # the file was read, so the port depends on a setting that could not be evaluated. This reason names it
         return node.nats_config.value.unresolved
     return _why_port_is_unknown(node)
 

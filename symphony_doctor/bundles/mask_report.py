@@ -19,6 +19,9 @@ def mask_report(files: Iterable[BundleFile], kind_of: Callable[[str], str]) -> B
     """Return the file that lists the masked secrets in the other files, by kind and place.
 
     ``kind_of`` returns the kind of the secret that a fingerprint stands for.
+
+    A fingerprint is the text that replaces a secret in the bundle. Empty values are masked as "secret:empty", and are
+    not listed.
     """
     secrets = [
         {

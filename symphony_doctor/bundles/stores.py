@@ -33,6 +33,7 @@ def encode_streams(
     others = []
     for directory in directories:
         config = directory.config
+        # a stream joins a group only if its configuration is all that is known of it
         if config is None or not _has_only_config(directory, config):
             others.append(directory)
             continue
@@ -61,6 +62,10 @@ def read_streams(
     """Read the groups of ``encode_streams``, and return the streams sorted by account and name.
 
     Raises ``LookupError`` or ``TypeError`` if the JSON has another form.
+
+    The JSON has two sections. "alike" has groups of streams with one common configuration, and their names by account.
+    "others" has the remaining streams in full, for ``read_plainly``. ``stream`` is the JSON reader, not a NATS stream;
+    it raises ``PieceError`` if a bundle has too many items.
     """
     directories: list[StreamDirectory] = []
     for section in stream.fields():
@@ -71,10 +76,12 @@ def read_streams(
             for account in stream.fields():
                 for name in _ascending_names(stream):
                     directory = StreamDirectory(account, name, replace(config, name=name), None)
+                    # append it, and check the limit on items
                     stream.add(directories, directory, _STREAM_ORDER)
     # two stable sorts need no tuple for each stream
     directories.sort(key=_NAME)
     directories.sort(key=attrgetter("account"))
+    # nodes with equal lists share one tuple
     return stream.once(directories)
 
 
@@ -98,6 +105,9 @@ def _groups(
     """Yield the decoded common part of each group in the section "alike". Raises ``LookupError`` for any other key.
 
     At each yield, the stream stands before the members of the group, and the caller must read them.
+
+    A group is a JSON object with two keys in this order: ``common_key``, whose value ``decode`` converts, and
+    ``members_key``. ``stream`` is the JSON reader.
     """
     if section != "alike":
         raise LookupError(section)
@@ -151,6 +161,10 @@ def read_accounts(
     """Read the groups of ``encode_accounts``, and return the account files sorted by name.
 
     Raises ``LookupError`` or ``TypeError`` if the JSON has another form.
+
+    The JSON has two sections. "alike" has groups of JWTs with common claims, and the individual values by account.
+    "others" has the remaining files in full, for ``read_plainly``. ``stream`` is the JSON reader; it raises
+    ``PieceError`` if a bundle has too many items.
     """
     files: list[AccountFile] = []
     for section in stream.fields():
@@ -159,8 +173,10 @@ def read_accounts(
             continue
         for common_claims in _groups(stream, section, "token", "files", decode_token):
             for account in stream.fields():
+                # append the file, and check the limit on items
                 stream.add(files, _account_file(account, common_claims, stream.value()), _NAME)
     files.sort(key=_NAME)
+    # nodes with equal lists share one tuple
     return stream.once(files)
 
 

@@ -144,6 +144,7 @@ def _message(error: BaseException, registries: Sequence[Secrets]) -> str:
     harmless_texts = _harmless_texts(error)
 
     def mask_unless_harmless(match: re.Match[str]) -> str:
+        # the match reaches from the first quotation mark to the last, and can have several quoted parts
         quoted_texts = (part[1:-1] for part in _PART.findall(match[0]))
         return match[0] if harmless_texts.issuperset(quoted_texts) else "'...'"
 

@@ -26,13 +26,17 @@ _MAX_LINE_CHARACTERS = 2000
 
 
 def report_failure(message: str, status: int, arguments: Sequence[str], reason: str = "") -> int:
-    """Print why a command failed, and return the exit status. With ``--format nagios``, print and return UNKNOWN."""
+    """Print why a command failed, and return the exit status. With ``--format nagios``, print and return UNKNOWN.
+
+    ``reason`` is a shorter text for the one line that Nagios shows; by default that line has the ``message``.
+    """
     if message:
         from symphony_doctor.formats.printable import printable
         from symphony_doctor.terminal.prose import print_notice
 
         print_notice(f"symphony-doctor: {redact_message(printable(message))}")
-    # the failure can come before the options are parsed
+    # the failure can come before the options are parsed, so search the raw arguments, joined by NUL. This matches
+    # `--format nagios`, `--format=nagios`, `-o nagios`, and short forms such as `-qonagios`
     is_nagios_format = re.search(r"(^|\0)(--format[=\0]|-[qv]*o\0?)nagios(\0|$)", "\0".join(arguments))
     if is_nagios_format:
         from symphony_doctor.reports.nagios import PluginStatus, unknown
@@ -83,8 +87,7 @@ def exit_status(
     """Return the exit status of a run. The first of these that applies wins.
 
     130: the run was interrupted. 4: a check crashed, or the doctor had another problem of its own. 1: a repair
-    failed,
-    or a finding reaches the ``threshold``. 3: the result is unproven. Otherwise the status is 0.
+    failed, or a finding reaches the ``threshold``. 3: the result is unproven. Otherwise the status is 0.
 
     The format ``nagios`` has the statuses of a Nagios plugin, and ignores the threshold.
     """

@@ -71,6 +71,8 @@ def log_in(options: LoginOptions, environment: Mapping[str, str], *, named: bool
     tls = _tls_of(options)
     credentials = _credentials_of(options)
     notices: list[str] = []
+    # a context is a saved set of servers and credentials of the `nats` command. One that --context names supplies the
+    # credentials. Without it, the NATS_* variables or the default context fill only the gaps, with a notice
     if options.context is not None:
         context = nats_context(options.context, environment, options.place("context"))
         servers = servers or _addresses(context.servers, f"--context {options.context}")
@@ -87,6 +89,7 @@ def log_in(options: LoginOptions, environment: Mapping[str, str], *, named: bool
         if has_cluster and not credentials and context.credentials is not None:
             credentials = (context.credentials,)
             notices.append(f"using the credentials of {defaults.credentials_from}: {context.credentials.label}")
+    # the TLS files in the options win over those of the context
     tls = tls.over(context.tls)
     credentials = tuple(replace(user, tls=tls) for user in credentials)
     return Login(servers, credentials, tls, (*notices, *exposure_warnings(credentials)))

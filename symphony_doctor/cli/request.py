@@ -151,9 +151,11 @@ def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool =
         slow_reads=slow_reads,
         is_gentle=target.gentle and not offline,
         uses_seeds=not target.no_seeds,
+        # the options as text, for the commands that the report suggests
         options=_as_arguments(options | {"load-balancer": target.load_balancers}),
         repeated=_follow_up_arguments(target, options),
         unread_hosts=unread_hosts,
+        # whether the user chose the cluster, so that it was not merely discovered
         is_named=is_selected or target.inventory is not None or target.profile is not None,
     )
 
@@ -244,13 +246,15 @@ def _discover_cluster(
     """
     results = discover(login_options, offline=target.offline, seconds=target.seconds)
     nodes = tuple(result.node for result in results)
+    # the peers that SSH finds although the user has not asked for --ssh; none so far
     peers = UnaskedPeers()
     may_try_ssh = tries_ssh and target.ssh is None and not target.offline
     if nodes and may_try_ssh:
         peers = try_peers(nodes, sudo=target.sudo, seconds=target.seconds)
     print_found(results, peers)
     if peers.nodes:
-        # the commands that the report offers must reach the same nodes
+        # add `--ssh` without a user name, and record the options for the commands that the report offers: they must
+        # reach the same nodes
         target = replace(target, ssh="", sudo=peers.sudo)
         carry(cluster=cluster_options(target))
     return target, (*nodes, *peers.nodes), peers.unread

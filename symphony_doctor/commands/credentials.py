@@ -73,6 +73,7 @@ def command(
     expiry = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
     purpose = "for repairs" if repair else "read-only"
     click.echo(printable(f"Wrote {path}: system account, {purpose}, {expiry}."))
+    # this command may have changed the cluster, so suggest a diagnosis
     if session.locks.has_changed:
         session.dialogue.tell(f"Next: {diagnosis(session)}")
     return 0

@@ -166,11 +166,13 @@ def command(target: Target, output: Path, *, force: bool, print_schema: bool) ->
     request = _request_with_local_default(replace(target, no_inventory=True))
     secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
+    # the servers may advertise addresses that were not queried yet; they can reveal more nodes
     further_urls = advertised(request, cluster) if request.network else ()
     if further_urls:
         request, cluster = run_interruptible(_observe_with_servers(request, further_urls, secrets))
     inventory_tables = tables(request, cluster, os.environ)
     _write_inventory(inventory_tables, output, secrets)
+    # tell the user which values were written, and why
     for table in inventory_tables:
         for line in chosen(table):
             print_notice(printable(line))

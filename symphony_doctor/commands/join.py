@@ -109,6 +109,7 @@ def command(
     if has_address_without_name:
         raise UsageError("--address: expected NAME=HOST")
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
+    # get root's rights where sudo is needed, before anything is read
     _prepare_access((primary, *others), inventory, target)
 
     login_options = _login_options(target, inventory, primary)
@@ -126,6 +127,7 @@ def command(
     session = open_session(request, session_options, needs_terminal=True)
 
     shells = _shells((primary, *others), inventory, target, options, replaced)
+    # read the state of all nodes, and then give the session a user of the system account if the mode needs one
     nodes = run_interruptible(survey(shells, session))
     system_access = _SystemAccess(session, request, nodes, login, named_users)
     system_access.prepare(mode, hosts, is_replacement=bool(replaced))
@@ -166,22 +168,26 @@ class _SystemAccess(Struct, frozen=True):
 
         Without such a user, the system account needs a signing key. A join adds it now; a replacement leaves that to
         the new node; a dry run only checks that it could be added. Raises ``UsageError`` if it cannot.
+
+        ``hosts`` are the values of ``--address``, by node. ``is_replacement`` is true for ``join --replace``.
         """
         from symphony_doctor.workflows.join.run import Mode
         from symphony_doctor.workflows.join.survey import has_unfinished_key, require_key_plan
 
         users = self._available_users()
+        # `nodes.user` is made from a seed in the nodes' files. It does not count if adding its key was left unfinished
         has_only_seed_user = users == [self.nodes.user]
         lacks_key = not users or (has_only_seed_user and has_unfinished_key(self.session))
         is_dry_run_of_running_nodes = mode is Mode.DRY_RUN and self.nodes.is_up
         if lacks_key:
             if is_replacement and self.request.uses_seeds:
-                # a node that starts anyway brings the key
+                # the new node starts anyway, and brings the key. Until then, read without a system user
                 self.session.read_from(replace(self.request, tls=self.nodes.tls))
                 return
             if mode is Mode.JOIN or (mode is Mode.DRY_RUN and is_replacement):
                 users = [self._user_of_new_key(hosts)]
             elif is_dry_run_of_running_nodes and self.request.uses_seeds:
+                # changes nothing; it only raises if the key could not be added
                 run_interruptible(require_key_plan(self.nodes.shells[0], self.session))
         # without --creds, --config-only and a dry run of nodes that are down need no server
         needs_servers = bool(self.named_users) or mode in {Mode.JOIN, Mode.UNDO} or is_dry_run_of_running_nodes
@@ -244,6 +250,8 @@ def _shells(
     """Return a shell for each node of the join: the primary, the peers that ``--ssh`` finds, and the other arguments.
 
     The peers exclude the ``replaced`` nodes. Raises ``UsageError`` if two arguments name the same directory.
+
+    The first argument is the primary. A shell runs commands on one node, and knows how to control its service.
     """
     from symphony_doctor.operations.shell import NodeShell
     from symphony_doctor.workflows.join.survey import unnamed_peers
@@ -251,11 +259,13 @@ def _shells(
     def shell_for(node: NodeDirectory, inventory_service: str | None = None) -> NodeShell:
         default_name = node.host.host if node.host else node.directory.name
         name = node.name or default_name or node.place
+        # the empty name stands for a --service option that applies to all nodes
         default_service = options.services.get("", "")
         service = options.services.get(name) or inventory_service or default_service
         return NodeShell(name, node, dict(os.environ), service)
 
     nodes_with_services = [named_node(inventory, argument, sudo=target.sudo) for argument in node_arguments]
+    # search the hosts that were named without a directory
     nodes = located(tuple(node for node, _ in nodes_with_services), seconds=target.seconds)
     if len({node.identity for node in nodes}) < len(node_arguments):
         raise UsageError("two nodes have the same directory")
@@ -267,5 +277,6 @@ def _shells(
     _, *peers = with_peers((primary.place,), (), target.ssh, sudo=target.sudo, seconds=target.seconds)
     print_notices(printable(f"--ssh: {peer.failure.why}") for peer in peers if peer.failure)
     readable_peers = [shell_for(peer) for peer in peers if not peer.failure]
+    # keep the peers that no argument names, and that are not being replaced
     further_peers = run_interruptible(unnamed_peers(readable_peers, shells, replaced))
     return [primary, *further_peers, *others]

@@ -58,7 +58,8 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
         nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
         raise UsageError(f"The cluster has no node {unknown_names[0]}. Its nodes: {nodes}")
     decision = stopping(cluster, names)
-    # a restart can give the lead to a replica that lacks messages
+    # a restart can give the lead to a replica that lacks messages. Replicas are doubtful if they seem to differ in the
+    # only sample, and a second sample decides that
     needs_second_sample = decision.needs_second_sample or Copies(cluster).doubtful
     if needs_second_sample and request.is_live:
         resampled_cluster = run_interruptible(sampled_again(cluster, partial(observe, request, secrets)))

@@ -35,6 +35,7 @@ def command(target: Target, reporting: ReportOptions) -> int:
 
     request = request_of(target)
     loaded = load_checks(reporting.checks_directories, request.judging)
+    # only the checks that judge a probe run here; the failures to load a check are reported too
     probe_checks = Loaded(loaded.of_probe, loaded.broken)
     checks = choose(probe_checks, codes(reporting.selected), codes(reporting.ignored))
     if reporting.output is not None:

@@ -60,6 +60,7 @@ def become_root(arguments: Sequence[str]) -> None:
     if os.geteuid() == 0:
         return
     sudo = shutil.which("sudo")
+    # `as_root` is the command line that starts the doctor, with "sudo" as its first word
     command_without_sudo = launcher().as_root[1:]
     if sudo is None:
         refusal = "sudo is not installed"
@@ -83,8 +84,10 @@ def take_over(argument: str, own_launcher: Launcher) -> Launcher:
     # the journal stays that of root, where a command with sudo in front looks for it too
     os.environ.setdefault("XDG_STATE_HOME", os.path.expanduser("~/.local/state"))  # noqa: PTH111 - it does not raise
     os.environ.update({name: os.fsdecode(value) for name, value in handover.variables.items()})
+    # as root, also trust an inventory of the user who has called sudo
     os.environ[TRUSTED_OWNER] = os.environ["SUDO_UID"]
     if handover.password:
+        # remember the password, so that sudo on the other hosts needs no second question
         accepted_passwords[own_user_name()] = os.fsdecode(handover.password)
     return replace(own_launcher, with_sudo_option=tuple(map(os.fsdecode, handover.program)))
 
@@ -94,6 +97,7 @@ def _authenticate(sudo: str, command: Sequence[str]) -> tuple[str, str]:
 
     Return the reason of a refusal, and the accepted password. Each is empty if there is none.
     """
+    # -n forbids a question. The errors are empty if sudo has run the doctor
     errors = _try_sudo((sudo, "-n", "--", *command), "")
     if not requires_password(errors):
         return errors, ""
@@ -103,6 +107,7 @@ def _authenticate(sudo: str, command: Sequence[str]) -> tuple[str, str]:
     password = ask_password(own_user_name())
     if not password:
         return "no password was given", ""
+    # -S reads the password from standard input, and the empty -p suppresses the prompt
     errors = _try_sudo((sudo, "-S", "-p", "", "--", *command), f"{password}\n")
     if re.search("incorrect password|no password was provided|[Aa]uthentication failed", errors):
         raise UsageError("--sudo: sudo rejected the password. Run the command again, or run `sudo -v` before it")
@@ -128,6 +133,7 @@ def _replace_process(sudo: str, command: Sequence[str], arguments: Sequence[str]
     The pipe is not blocking, because nobody reads it yet. The first argument of the new process names it.
     """
     variables = {name: os.fsencode(value) for name, value in os.environ.items() if re.fullmatch(_KEPT_VARIABLES, name)}
+    # `as_now` is the command line by which the user has started the doctor
     handover = _Handover(list(map(os.fsencode, launcher().as_now)), variables, os.fsencode(password))
     reader, writer = os.pipe()
     os.set_blocking(writer, False)

@@ -93,6 +93,7 @@ class _Interruption:
         """
         if number == signal.SIGHUP:
             discard_terminal_output()
+        # a signal was received before
         if self.number:
             # `timeout`, sudo and shells can deliver one termination twice; only a person insists
             if number == signal.SIGINT:
@@ -117,12 +118,17 @@ class _Interruption:
         """Handle the alarm after a signal: let the work end in order if it still can, or else raise the exception.
 
         It cannot if the event loop is blocked, as at a prompt, or if its time is over.
+
+        A signal such as Ctrl-C asks the event loop to cancel the main task, and starts this alarm. The exception is the
+        one that reports that signal.
         """
         allowed_seconds = self._allowed_seconds()
         # an exception in any other task would end all tasks at once, also the connections that a cleanup needs
         is_in_other_task = self._task is not None and asyncio.current_task(self._task.get_loop()) is not self._task
+        # if the cancellation has been delivered, the event loop is not blocked
         can_end_in_order = self._has_cancelled or (is_cleanup_pending() and is_in_other_task)
         if can_end_in_order and time.monotonic() - self._received_at < allowed_seconds:
+            # check again at the next alarm
             signal.setitimer(signal.ITIMER_REAL, _INTERRUPT_SECONDS)
             return
         self._has_given_up = True

@@ -92,13 +92,19 @@ class Adaptation:
         """Remove the monitoring ports that would clash with the peer's on the same machine.
 
         Raise ``EditError`` for any other listener that would clash, such as MQTT: the server may need it.
+
+        The peer is the node from whose nats.config the ``text`` was copied. A port clashes if it still has the peer's
+        value.
         """
         for setting in settings_of_kind(Kind.MONITORING):
             if self._is_taken_from_peer(text, setting):
+                # no values: this removes the setting
                 text = with_sources(text, self._file, setting, {})
         for setting in settings_of_kind(Kind.LISTENER):
+            # a setting is a group of key paths, such as mqtt.port and mqtt.listen
             first_path, *_ = setting
             block = first_path[:-1]
+            # the client port and the WebSocket port get a free port later, so they cannot clash
             if block not in _RENUMBERED_BLOCKS and self._is_taken_from_peer(text, setting):
                 raise EditError(f"{block[0]} listens on a port, which two nodes of one machine cannot share")
         return text
@@ -142,7 +148,11 @@ class Adaptation:
 
         The peer's directory becomes the node's, and so does its name, unless other nodes have the same path. A file
         that both servers would write on one machine moves into the node's directory.
+
+        The peer is the node whose nats.config is copied. ``path`` is the key of the setting, and ``kind`` tells whether
+        the server writes that file.
         """
+        # another node of the cluster has the same value, so a node name in it is not specific to the peer
         is_common = self._is_common(path, value, self._peer.others)
         peer_directory = self._peer.directory
         if value == peer_directory or value.startswith(f"{peer_directory}/"):
@@ -179,6 +189,8 @@ class Adaptation:
 
         The address of a load balancer stays. The peer's own address becomes the node's. A host that contains the peer's
         name gets the node's name, if the result is known to be real. ``text`` is the node's new file.
+
+        The peer is the node whose nats.config is copied. ``path`` is the key of the setting, such as cluster.advertise.
         """
         block = path[:-1]
         host, port = _split(value)
@@ -187,12 +199,15 @@ class Adaptation:
         renamed_host = _replace_word(host, self._peer_name, self._node.name)
         contains_peer_name = renamed_host != host
         is_specific_to_peer = is_address_of_peer or (contains_peer_name and self._has_distinctive_name)
+        # only an address for clients, and not one for routes, counts as that of a load balancer
         may_be_balancer = not is_specific_to_peer and block != ("cluster",)
         if may_be_balancer and self._is_advertised_by_several(path, value):
             return value  # a load balancer
+        # `own` is the node's present nats.config, if its settings are kept
         if self._node.own and not source_of(self._node.own, self._file, path):
             return ""  # the node's own file does without this setting
         if is_address_of_peer:
+            # an IP address for an IP address, and a name for a name
             host_of_same_form = self._node.address if is_address(host) else self._node.host
             node_host = host_of_same_form or host
         elif contains_peer_name and self._is_real_name(renamed_host, path, host):

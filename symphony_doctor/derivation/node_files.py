@@ -43,7 +43,7 @@ CLUSTER: Final = "symphony-cluster"
 _UI: Final = ("network", "uiport")
 _MAX_READ_SECONDS: Final = 30.0
 _MAX_PORT: Final = 65535
-_LABEL: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
+_USABLE_AS_SERVER_NAME: Final = re.compile(r"(?!symphony)[A-Za-z][A-Za-z0-9-]*")
 """A host or directory name that can serve as a server name. Most directories are called symphony, so that cannot."""
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost$|::1$")
@@ -92,6 +92,7 @@ class NodeFiles(Struct, frozen=True):
         listen = self.config.client if self.config else None
         port = listen.port if listen else DEFAULT_CLIENT_PORT
         container = self.shell.place.container
+        # a container has host names only if it is a Compose service with its own network
         if container is not None and _container_names(self.shell) and (published := container.published(port)):
             return format_address(*published)
         listening_host = listen.host if listen else None
@@ -149,6 +150,7 @@ class PlannedNode(Struct, frozen=True):
         paths += chain.from_iterable(settings_of_kind(Kind.ADVERTISED))
         lines = []
         for path in paths:
+            # the value as it is written in the planned nats.config
             value = source_of(self.after.nats or "", NATS, path)
             if value is not None:
                 lines.append(f"{'.'.join(path)}: {value}")
@@ -170,6 +172,9 @@ async def read_nodes(shells: Sequence[NodeShell], addresses: Mapping[str, str]) 
     """Read the configuration of all nodes, the primary first, and find the host by which routes reach each.
 
     ``addresses`` are the hosts that the user has specified, by node name. They outrank what the doctor finds.
+
+    Each node gets two forms of that host: its ``address``, and the ``route_host`` as routes spell it. If all nodes
+    share a machine, both are empty unless a host was specified.
     """
     # if one node cannot be read, the other reads end before the error is raised
     async with TaskGroup() as tasks:
@@ -282,6 +287,7 @@ def read_config(text: str, file: str, server_name: str = "") -> NatsConfig:
         parsed = parse(text.encode(), file, read_include=refuse_include, environment=environment)
     except FormatError as error:
         raise InputError(f"cannot read {error}") from None
+    # a placeholder result for the two callbacks that would read JWTs and certificates
     unread = Flaw("", "")
     return nats_settings(parsed, file, lambda _: unread, lambda _: unread, show_only_limits)
 
@@ -292,6 +298,7 @@ async def _reachable_hosts(shells: Sequence[NodeShell], specified_hosts: Mapping
     A remote node keeps its SSH host if that is an IP address or a name with a domain. Otherwise it gets the server's
     end of the SSH connection. A node on this machine gets the client's end of any such connection, or else its name.
     """
+    # by SSH host, the fields of $SSH_CONNECTION, which has the client's and the server's address
     connections = await _ssh_connections(shells)
     hosts = []
     for shell in shells:
@@ -330,10 +337,13 @@ def plan_nodes(
 ) -> tuple[PlannedNode, ...]:
     """Compose the files with which some nodes form one cluster. The first node is the primary, whose identity all get.
 
-    ``members`` are the servers already in the primary's cluster; only their routes change. ``former`` are the names
-    of lost members. A node gets one only if it is its configured name, or that of its host or directory.
-    ``inherited`` are the names to give to all nodes except the primary. Raise ``InputError`` or ``UsageError`` if a
-    file is unfit.
+    ``members`` are the names of the servers already in the primary's cluster; only their routes change.
+
+    ``inherited`` are server names that the nodes other than the primary must take over. Without them, each node gets
+    a name chosen for it. ``former`` are the names of lost members, which that choice avoids, unless one is the
+    node's configured name, or that of its host or directory.
+
+    Raises ``InputError`` or ``UsageError`` if a file is unfit.
     """
     primary = nodes[0]
     if primary.nats is None or primary.config is None or primary.symphony is None:
@@ -353,6 +363,7 @@ def plan_nodes(
         node.nats for node, name in zip(nodes[1:], names[1:], strict=True) if node.nats and name in members
     ]
     hosts_of_primary = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
+    # the primary's nats.config as the template for the other nodes, with what is needed to adapt it to them
     origin = Origin(primary.nats, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
     planned_nodes = []
     for index, (node, network) in enumerate(zip(nodes, networks, strict=True)):
@@ -384,6 +395,9 @@ def _plan_node(
 
     A member keeps its files, and only gets the name, ports and routes of ``network``. Any other node gets the primary's
     files, adapted to its own machine.
+
+    A member is a node that is in the primary's cluster already. ``origin`` has the primary's nats.config as the
+    template.
     """
     file = f"{node.shell.name}: {node.shell.path(NATS)}"
     omitted: tuple[str, ...] = ()
@@ -392,6 +406,7 @@ def _plan_node(
             text = clustered_config(node.nats, network, file)
         else:
             text = joining_config(origin, _destination(node, primary, network, ports), network, file)
+            # the primary's settings that the node does not get, because their values fit only the primary's machine
             omitted = tuple(_omitted_keys(origin.text, text, file))
     except (EditError, FormatError) as error:
         raise InputError(f"cannot change {file} safely: {error}. Nothing was changed") from None
@@ -400,6 +415,7 @@ def _plan_node(
         # its file stays as it is, byte for byte
         text = node.nats
         config = node.config
+    # make sure that the edit has had its effect
     written_routes = config.cluster.routes if config.cluster else ()
     if len(written_routes) != len(network.routes):
         raise InputError(f"{file}: cannot set the routes. Nothing was changed")
@@ -440,7 +456,10 @@ def _has_routes_already(old: NatsConfig, new: NatsConfig) -> bool:
 
 
 def _choose_server_names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
-    """Choose a unique server name for each node: its configured one, its --node name, its host or directory, or nodeN.
+    """Choose a unique server name for each node, in the order of the nodes.
+
+    A node keeps the name in its nats.config, unless an earlier node has it. Otherwise it gets the first free one of:
+    the name that --node gives it, the name of its host or directory, and nodeN, counted from its position.
 
     ``members`` are the names in use in the cluster. ``former`` are those of lost members, which nodeN avoids. A node
     that is configured with a former name gives it up if --node has another name for it.
@@ -450,14 +469,14 @@ def _choose_server_names(nodes: Sequence[NodeFiles], members: frozenset[str], fo
     for position, node in enumerate(nodes, start=1):
         configured = node.server_name
         given_name = node.shell.place.name
-        gives_up_former_name = (
-            configured in former and configured not in members and given_name not in {None, configured}
-        )
+        has_name_of_lost_member = configured in former and configured not in members
+        is_given_other_name = given_name is not None and given_name != configured
+        gives_up_former_name = has_name_of_lost_member and is_given_other_name
         if configured is not None and configured not in chosen_names and not gives_up_former_name:
             chosen_names.append(configured)
             continue
         label = _host_or_directory_name(node)
-        usable_label = label if _LABEL.fullmatch(label) else None
+        usable_label = label if _USABLE_AS_SERVER_NAME.fullmatch(label) else None
         numbered_names = (f"node{number}" for number in range(position, position + 99) if f"node{number}" not in former)
         candidates = (given_name, usable_label, *numbered_names)
         taken_names = {*chosen_names, *members, *configured_names}
@@ -475,6 +494,9 @@ def _assign_given_names(nodes: Sequence[NodeFiles], names: Sequence[str]) -> lis
     """Return the server names of all nodes: the primary keeps its own, and each other node gets one of ``names``.
 
     A node gets the name that it has in its nats.config, else from --node, else as its host. The rest go in order.
+
+    A node gets such a name only if it is in ``names`` and still free. Each of the three sources is tried for all nodes
+    before the next, so that a weaker source cannot take a name away.
     """
     free_names = list(names)
     name_by_index = {0: nodes[0].server_name or "node1"}
@@ -575,6 +597,9 @@ def _plan_network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports:
 
     A node keeps each port that it has, unless an earlier node on its machine has taken it. A port that it lacks is that
     of the primary, or the next free one. It gets a WebSocket port only if the primary has one.
+
+    The primary is the first of ``nodes``, whose settings the others follow. ``ports.take(node, preferred, usual)``
+    reserves and returns the first free port from the preferred one on, or without a preference from the usual one on.
     """
     primary = nodes[0]
     primary_client = _client_listener(primary)
@@ -585,6 +610,7 @@ def _plan_network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports:
     present_websocket_port = _port_of(_websocket_listener(node))
     primary_websocket = _websocket_listener(primary)
     websocket_port = ports.take(node, present_websocket_port, primary_websocket.port) if primary_websocket else None
+    # the UI port is not part of the result; the allocator remembers it
     ports.take_ui(node, primary.ui_port)
 
     primary_route = _route_listener(primary)
@@ -592,6 +618,7 @@ def _plan_network(node: NodeFiles, name: str, nodes: Sequence[NodeFiles], ports:
     default_route_port = usual_client_port + DEFAULT_ROUTE_PORT - DEFAULT_CLIENT_PORT
     usual_route_port = primary_route.port if primary_route else default_route_port
     present_route = _route_listener(node)
+    # without a route listener, prefer the port that the routes of the other nodes already name
     preferred_route_port = present_route.port if present_route else _expected_port(node, nodes)
     route_port = ports.take(node, preferred_route_port, usual_route_port)
     return NodeNetwork(
@@ -620,6 +647,7 @@ def _route_listen_host(node: NodeFiles, nodes: Sequence[NodeFiles]) -> str:
     # a file that is a copy of the primary's has a host that another machine cannot bind
     has_host_of_primary = primary_route is not None and host == primary_route.host
     if has_host_of_primary and node.machine != primary.machine:
+        # so adapt the host to the address of this node
         return listen_host(host, node.address)
     return host
 
@@ -657,6 +685,7 @@ def _route_host(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles
     nodes' routes to its port, else the one that it listens on.
     """
     if node.address:
+        # `route_host` is the same host, spelled as in the routes of the primary's cluster
         return node.route_host or node.address
     block = node.config.cluster if node.config else None
     if block and block.advertise:

@@ -18,6 +18,7 @@ def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence
     """
     if not any(outcome.check.is_fallback and outcome.findings for outcome in outcomes):
         return outcomes
+    # the findings to drop, each with the code of its check
     redundant = _redundant_findings(outcomes)
     filtered_outcomes = []
     for outcome in outcomes:
@@ -36,12 +37,14 @@ def _redundant_findings(outcomes: Sequence[Outcome]) -> set[tuple[str, Finding]]
     about its account.
     """
     fallback_codes = {outcome.check.code for outcome in outcomes if outcome.check.is_fallback}
+    # this links each finding to its cause: `cause` is the id of the finding that explains it, or None
     all_findings = explain(outcomes)
     fallbacks = [item for item in all_findings if item.code in fallback_codes]
     fallback_ids = {item.id for item in fallbacks}
     # the symptoms of a catch-all finding do not explain it
     specific = [item for item in all_findings if item.id not in fallback_ids and item.cause not in fallback_ids]
     faulty_subjects = {item.finding.subject for item in specific if item.severity > Severity.INFO}
+    # the accounts and streams among these subjects; a consumer counts as its stream
     faulty_objects = set(chain.from_iterable(map(_objects, faulty_subjects)))
     redundant = set()
     for item in fallbacks:

@@ -54,6 +54,7 @@ def attempt_each(functions: Iterable[Callable[[], T]], seconds: float) -> tuple[
     all_functions = tuple(functions)
     answers: list[T | Failure] = []
     has_abandoned_thread = False
+    # a guarded output drops what an abandoned thread writes
     guarded_stderr = _guarded(sys.stderr)
     try:
         with redirect_stdout(guarded_stderr), redirect_stderr(guarded_stderr):
@@ -180,6 +181,7 @@ class _Batch(threading.Thread, Generic[T]):
 
     def _work(self) -> None:
         """Call the functions in order, and collect their values or exceptions, until the thread is given up."""
+        # the waiting thread uses this clock, and the CPU time at each call, to time a function out
         if hasattr(time, "pthread_getcpuclockid"):  # not on macOS
             self._clock = time.pthread_getcpuclockid(threading.get_ident())
         for function in self._functions:

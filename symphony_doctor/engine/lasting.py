@@ -77,8 +77,11 @@ def with_passed(
 
     Without the note, a fault that comes and goes would leave no trace. If the third sample lacks the evidence, it does
     not show that they are gone, and the check gets a gap instead.
+
+    ``first`` and ``third`` are the outcomes of the same checks on two samples of the cluster, in the same order.
     """
     for latest, earliest in zip(third, first, strict=True):
+        # `is_confirmed` is true for a check whose findings need confirmation by a later sample
         if earliest.findings and not is_confirmed(latest.check):
             yield earliest  # one sample is enough for this check, so its first findings stand
             continue
@@ -88,6 +91,7 @@ def with_passed(
         if gone_findings and _had_same_evidence(latest, earliest):
             yield latest.with_results((*latest.findings, _passed_note(gone_findings)), (), cluster)
         else:
+            # this adds a gap only if findings are gone
             yield latest.with_results(latest.findings, _unconfirmed_gap(gone_findings), cluster)
 
 
@@ -140,6 +144,8 @@ def _subjects_to_confirm(outcomes: Sequence[Outcome]) -> dict[str, set[Subject]]
     """Return the subjects of the ``must_last`` findings that a second sample must confirm, by the code of their check.
 
     A finding is certain, and left out, if a warning or error of a check without ``must_last`` explains it.
+
+    A check has ``must_last`` if a healthy cluster can show its findings for a moment too.
     """
     must_last_codes = {outcome.check.code for outcome in outcomes if outcome.check.must_last}
     by_id = {item.id: item for item in explain(outcomes)}
@@ -163,11 +169,15 @@ def _with_confirmed_findings(
     """Remove from an outcome the findings on ``subjects_to_confirm`` that the ``earlier`` outcome does not have.
 
     They leave a gap if there is no earlier outcome, or if it lacked the evidence to show that they were absent.
+
+    ``latest`` and ``earlier`` are the outcomes of one check on two samples of the cluster. A finding is confirmed if
+    both have one on its subject. A gap says that the check could not decide on the removed findings.
     """
     earlier_subjects = {finding.subject for finding in earlier.findings} if earlier is not None else set()
     new_subjects = subjects_to_confirm - earlier_subjects
     confirmed_findings = [finding for finding in latest.findings if finding.subject not in new_subjects]
     new_findings = [finding for finding in latest.findings if finding.subject in new_subjects]
+    # these gaps only say that a second sample was needed, not that evidence was missing
     ignored_reasons = {Reason.ONE_SAMPLE, Reason.UNCONFIRMED}
     were_absent = earlier is not None and _had_same_evidence(earlier, latest, ignored_reasons)
     gaps = () if were_absent else _unconfirmed_gap(new_findings)

@@ -126,7 +126,10 @@ def load_actions(providers: Iterable[Provider]) -> LoadedActions:
             for action in _actions_of(module):
                 registered = actions.get(action.name)
                 if registered is None:
+                    # an action of a plugin for version 1 of the API is converted, and raises RepairRefused where it
+                    # cannot work
                     actions[action.name] = replace(adapted_action(action, RepairRefused), origin=provider.origin)
+                # the same function, apart from that conversion, means the same action in another module
                 elif inspect.unwrap(registered.apply) is not inspect.unwrap(action.apply):
                     error = f"action {action.name} already belongs to {registered.origin}"
                     failures.append(LoadFailure(provider.origin, error))
@@ -162,7 +165,9 @@ def _import_with_submodules(
     for name, result in zip(names, results, strict=True):
         module = _validate_module(provider, name, result)
         yield module
-        may_descend = provider.module in {name, GROUP}
+        is_top_module = provider.module == name
+        is_built_in = provider.module == GROUP
+        may_descend = is_top_module or is_built_in
         if may_descend and not isinstance(module, LoadFailure) and hasattr(module, "__path__"):
             children = sorted(info.name for info in pkgutil.iter_modules(module.__path__))
             public_children = [f"{module.__name__}.{child}" for child in children if not child.startswith("_")]

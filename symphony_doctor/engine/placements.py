@@ -102,7 +102,9 @@ class _PlacementBuilder:
         self._server_names = {node.name: node.peer_name for node in cluster.nodes}
         self._node_by_server_name = {server: name for name, server in self._server_names.items()}
         self._node_by_peer_id = {peer_id(server): name for server, name in self._node_by_server_name.items()}
+        # the streams that are assigned to a server, which has not loaded them
         self._unloaded = set(unloaded_copies(cluster.nodes))
+        # streams with equal replicas share one tuple from here, to save memory
         self._interned_rows: dict[tuple[object, ...], tuple[Copy, ...]] = {}
         # by node: the accounts whose directories were not listed, and the only accounts that its server has reported
         self._unlisted_accounts: dict[str, Collection[str]] = {}
@@ -146,8 +148,10 @@ class _PlacementBuilder:
         copy_by_node, unknown_peers = self._reported_copies(state)
         copies = []
         for node in self._cluster.nodes:
+            # NONE means that the leader reports no replica on this node
             copy = copy_by_node.get(node.name, _COPY_IN_STATE[CopyState.NONE])
             if copy.state is not CopyState.NONE and self._is_known_to_lack(node, stream):
+                # the stream may have been created after the node's streams or directories were listed
                 lists_read_at = min(
                     read_at(self._cluster, node.jetstream), read_at(self._cluster, node.stream_directories)
                 )
@@ -155,10 +159,12 @@ class _PlacementBuilder:
                     copy = _COPY_IN_STATE[CopyState.ABSENT]
             copies.append(copy)
         row = self._with_down_nodes_offline(copies)
+        # streams with equal replicas share one tuple, to save memory
         return self._interned_rows.setdefault(row, row), unknown_peers
 
     def _reported_copies(self, state: StreamState) -> tuple[dict[str, Copy], tuple[str, ...]]:
         """Return the replicas in a leader's report by node, and the names of the peers that are not nodes."""
+        # empty if the leader is not one of the nodes
         leader_node = self._node_by_server_name.get(state.leader, "")
         copy_by_node = {leader_node: _COPY_IN_STATE[CopyState.LEADER]}
         unknown_peers = [] if leader_node else [state.leader]
@@ -193,6 +199,8 @@ class _PlacementBuilder:
 
         Of thousands of such streams, nearly all are placed alike. So the result is cached by all that it depends on.
         """
+        # the nodes whose lists say nothing about this account: its directories were not listed there, or the server has
+        # not reported it. These values serve only the cache key
         unlisted_on: tuple[str, ...] = ()
         if self._unlisted_accounts:
             unlisted_on = tuple(
@@ -214,6 +222,9 @@ class _PlacementBuilder:
         """Return the state of a node's replica without a report of the leader.
 
         ``ABSENT`` means that the node should have a replica and lacks it. ``NONE`` means that it need not have one.
+
+        The evidence is the node's lists of streams and of directories, and the meta group's assignment of the stream to
+        nodes. ``HELD`` means that one of these shows a replica on the node, whose health is unknown.
         """
         is_only_leader = len(stream.leaders) == 1 and self._server_names.get(node.name) == stream.leaders[0]
         if is_only_leader:

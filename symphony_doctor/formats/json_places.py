@@ -82,6 +82,7 @@ def text_of(raw: bytes, file: str) -> tuple[str, bool]:
     if len(raw) > MAX_SIZE:
         raise FormatError(Position(file, 1, 1), f"at most {MAX_SIZE} bytes", f"{len(raw)} bytes")
     has_mark = raw.startswith(_BYTE_ORDER_MARK)
+    # raises for a file in UTF-16 or UTF-32
     refuse_wide(raw, file)
     body = raw[len(_BYTE_ORDER_MARK) :] if has_mark else raw
     try:
@@ -230,7 +231,9 @@ class _Reader:
         while unvisited:
             path, (offset, value) = unvisited.pop()
             if isinstance(value, _Branch) and value.children:
+                # the positions in a list get their own type, so that they differ from the keys of an object
                 key_type = str if value.is_object else Index
+                # the stack pops from its end, so reversed children come out in file order
                 unvisited += [((*path, key_type(key)), node) for key, node in reversed(value.children.items())]
             elif isinstance(value, _Branch):
                 flat.append(Leaf(path, None, "{}" if value.is_object else "[]", self._position(offset)))

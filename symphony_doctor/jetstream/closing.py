@@ -103,7 +103,11 @@ def is_replacing(config: Mapping[str, Any]) -> bool:
 
 
 def reopened(config: Mapping[str, Any]) -> Config:
-    """Return the configuration that a stream had before ``for_replacement``."""
+    """Return the configuration that a stream had before ``for_replacement``.
+
+    ``for_replacement`` closes a stream to publishers: it removes the subjects, and saves them as JSON in the metadata.
+    This removes that entry from the metadata, and puts the subjects back if the stream is still closed.
+    """
     metadata = dict(config.get("metadata") or {})
     try:
         saved_settings = dict(json.loads(metadata.pop(_REPLACING)))

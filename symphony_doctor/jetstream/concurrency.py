@@ -30,6 +30,7 @@ async def first_election() -> AsyncIterator[None]:
     Before 2.15 the replica asks for votes after as little as 50 ms (raft.go, CampaignImmediately). A peer that is still
     creating other groups misses that, and the stream takes no writes until the next election, 4 to 9 s later.
     """
+    # one lock for all tasks of this event loop
     lock = _turns(asyncio.get_running_loop())
     await lock.acquire()
     # the lock is released when the timer ends or is cancelled: after the block, or earlier if that takes too long

@@ -103,9 +103,13 @@ class Connection(Struct, frozen=True):
 
         Raises ``RequestUncertain`` if no response arrives in ``seconds``, and ``RequestFailed`` if the request was
         refused or had no responder. A lost connection is renewed if possible, but the request is not repeated.
+
+        With ``seconds`` 0, the connection's default timeout applies.
         """
+        # reconnect first if the connection was lost earlier
         await self._renew()
         try:
+            # the request method of nats-py takes no raw block of headers, so use a separate inbox for the response
             if headers:
                 async with self.inbox(subject) as inbox:
                     await self.publish(subject, payload, inbox.subject, headers)
@@ -218,5 +222,6 @@ class Connection(Struct, frozen=True):
             reason = f"the message exceeds the payload limit of {self.max_payload:,} bytes"
             raise RequestFailed(f"{reason} of the server, the account or the user", None, context) from None
         except (TimeoutError, ConnectionError, nats.errors.Error):
+            # for a lost connection, this raises with the server's reason instead
             self.require_open(context)
             raise RequestUncertain("no response", Code.NO_RESPONSE, context) from None

@@ -73,9 +73,11 @@ async def release_stream(account: JetStream, stream: str) -> None:
     because that has more to finish.
     """
     info = await account.stream(stream)
+    # ``hold_stream`` and a scaling leave this note in the metadata; without it, there is nothing to undo
     mark = mark_of(info.config)
     if mark is None:
         return
+    # a scaling keeps ("pins") consumers at one replica until it ends
     has_pinned_consumers = any(
         unpinned(consumer.config) != consumer.config for consumer in await account.consumers(stream)
     )
@@ -83,6 +85,7 @@ async def release_stream(account: JetStream, stream: str) -> None:
         raise RepairRefused(f"the scaling of stream {stream} is not finished")
     # read again, because an update replaces the whole configuration
     info = await account.stream(stream)
+    # removing the note also restores the retention
     await account.update_stream(without_mark(info.config))
 
 
@@ -91,10 +94,13 @@ async def move(account: JetStream, system: JetStream, key: str, stream: str, ser
 
     The server keeps its replica until the new one is current. A move that is already under way is only awaited. Raises
     ``RepairRefused`` before any change, and ``RepairFailed`` if the stream stays on the server.
+
+    ``account`` is logged in to the stream's account, whose public key is ``key``, and ``system`` to the system account.
     """
     peer = peer_id(server)
     info = await account.stream(stream)
     replicas = info.replicas
+    # during a move, more servers store the stream than are configured; from 2.15 on, `desired` shows the change
     is_under_way = info.members > replicas or info.cluster.desired
     if peer in peers_of(info) and not is_under_way:
         await _request_move(account, system, key, info, server)
@@ -108,7 +114,8 @@ async def move(account: JetStream, system: JetStream, key: str, stream: str, ser
     info = await scaling.settle(account, info, replicas, is_fresh=False)
     if peer in peers_of(info):
         raise RepairFailed(f"stream {stream} is still on {server}")
-    # the count stays the same; this gives an interest stream its retention back
+    # the count stays the same. The call completes a scaling in which an interest stream has got limits retention, and
+    # so restores the retention
     await scaling.scale(account, stream, replicas)
     await scaling.settle_consumers(account, info)
 
@@ -119,11 +126,15 @@ async def _request_move(account: JetStream, system: JetStream, key: str, info: S
     A lost response is ignored, because the caller watches for the effect. Raises ``RepairRefused``.
     """
     stream = info.name
+    # the reason why a new replica could lose data, if there is one
     if reason := obstacle(info.config, asdict(info.state), info.version):
         raise RepairRefused(f"stream {stream} cannot be moved safely: {reason}")
+    # one stream at a time may get its first peers, because a busy peer can miss the election
     async with first_election():
         if info.replicas == 1:
+            # raises while messages arrive from sources
             await scaling.check_sources_idle(account, info)
+        # an interest stream may need limits retention, or its new replica would drop messages
         await hold(account, stream, peer_id(server))
         with ignoring(Code.NO_RESPONSE):
             await system.change(f"{MOVE}.{key}.{stream}", object, {"server": server})
@@ -135,13 +146,15 @@ async def replicate_consumers(account: JetStream, stream: str, names: Collection
     ``dead`` is the id of a peer that is down. Its replicas are not waited for.
     """
     info = await account.stream(stream)
-    # from 2.15 on, a change of peers waits for all of them, and the removal of a peer leaves these consumers alone
+    # a stream with fewer than three replicas gives its consumers no fault tolerance. From 2.15 on ("staged"), a change
+    # of peers would wait for the dead one, and its removal leaves these consumers alone
     if info.replicas < MIN_FAULT_TOLERANT or (dead and is_staged(info.version)):
         return
-    # CONSUMER.LIST is incomplete while the server of any consumer is down
+    # request each consumer by name: CONSUMER.LIST is incomplete while the server of any consumer is down
     to_raise = [name for name in names if await _consumer_to_raise(account, stream, name)]
     if not to_raise:
         return
+    # on some versions, this updates the consumers once more afterwards, so that their replicas learn their peers
     async with scaling.raising_consumers(account, info, to_raise):
         for name in to_raise:
             await _raise_consumer(account, info, name, dead)
@@ -171,7 +184,8 @@ async def _raise_consumer(account: JetStream, info: StreamInfo, name: str, dead_
     if not consumer.cluster.leader:
         raise RepairFailed(f"consumer {name} of stream {stream} has no leader")
     config = consumer.config
-    # a consumer needs the same intermediate counts as an ordinary stream that is not empty
+    # new, empty replicas must never be a majority, or they could elect an empty leader. So a consumer takes the same
+    # steps as a stream with default settings ({}) that has had a message (last_seq 1)
     intermediate_counts = [] if dead_peer else stages({}, {"last_seq": 1}, info.version, consumer.members, replicas)
     for count in (*intermediate_counts, replicas):
         # the count 0 inherits that of the stream, but only for a consumer with a durable name

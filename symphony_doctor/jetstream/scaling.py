@@ -91,6 +91,7 @@ async def scale(
     Raises ``RepairRefused`` before any change if no way is safe, later ``RepairFailed``.
     """
     info = info or await account.stream(stream)
+    # step 1: let an unfinished change come to an end, and check the leader
     earlier_mark = mark_of(info.config)
     is_continuation = earlier_mark is not None
     if is_continuation or info.cluster.desired:
@@ -106,13 +107,15 @@ async def scale(
     if only_on and info.cluster.leader != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
 
-    # replicas are replaced or placed by scaling down to this count first; ``None`` if that is not needed
+    # step 2: plan the way. Servers place replicas only when the configured count grows. To replace or add replicas, the
+    # stream therefore goes down to this count first; None if that is not needed
     first_down_to = 1 if only_on else _count_before_placing(info, replicas)
     needs_no_update = not is_continuation and first_down_to is None and config["num_replicas"] == replicas
     if needs_no_update:
         await settle(account, info, replicas)
         return
 
+    # step 3: refuse a way up or down that can lose data
     adds_replicas = replicas > (first_down_to or info.members)
     if adds_replicas and not is_continuation:
         refusal = obstacle(config, asdict(info.state), info.version)
@@ -120,8 +123,11 @@ async def scale(
             raise RepairRefused(f"stream {stream} cannot be scaled safely: {refusal}")
     await _check_scaling_down(account, info, first_down_to or replicas, may_skip_sourced=may_skip_sourced)
 
+    # step 4: scale, with the target noted in the metadata. An interest stream may need limits retention meanwhile: its
+    # new replicas would drop the messages that arrive before they have the consumers
     has_limits_retention_already = earlier_mark is not None and earlier_mark.is_held
     needs_limits_retention = has_limits_retention_already or (adds_replicas and needs_hold(config, info.version))
+    # the mirrored or sourced streams that it reaches now, and must reach again afterwards
     origin_count = earlier_mark.upstreams if earlier_mark else len(followed(info.silent))
     mark = Mark(replicas, is_held=needs_limits_retention, upstreams=origin_count)
     await _resize(account, info, mark, first_down_to)
@@ -196,6 +202,9 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_t
 
     Usually that is one update. Some streams and server versions need intermediate counts, pinned consumers, or
     further work afterwards. Then each update stores ``mark`` in the stream's metadata, and the last step removes it.
+
+    The mark notes the target, so that an interrupted scaling can be continued. A pinned consumer is kept at one replica
+    until its stream has been scaled. Intermediate counts keep empty replicas from being a majority.
     """
     stream = info.name
     target_count = mark.replicas
@@ -206,6 +215,7 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_t
     has_origins = bool(info.config.get("mirror") or info.config.get("sources"))
     intermediate_counts = stages(info.config, asdict(info.state), info.version, start_count, target_count)
     has_several_steps = bool(first_down_to or consumers_to_pin or intermediate_counts)
+    # restoring interest retention, regaining contact with mirrored or sourced streams, or correcting the peers
     has_work_afterwards = mark.is_held or has_origins or _needs_second_update(account, info, start_count, target_count)
     needs_mark = mark_of(info.config) is not None or has_several_steps or has_work_afterwards
 
@@ -219,9 +229,11 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_t
     await _step_through(updates, counts, intermediate_counts)
 
     for consumer in former_consumers:
+        # a consumer with its own count that was lowered with the stream, and fits again, gets that count back
         was_scaled_down = (first_down_to or 1) < consumer.config.get("num_replicas", 0) <= target_count
         if was_scaled_down:
             await account.update_consumer(stream, consumer.config)
+    # the updates can have found further consumers to pin, so use their value
     if updates.needs_mark:
         await _finish_scaling(account, stream, has_origins=has_origins)
 
@@ -230,6 +242,9 @@ async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], interme
     """Give a stream each replica count in turn, and wait for its replicas each time.
 
     If an update is definitely refused, the mark and the temporary settings are removed before the error is raised.
+
+    The mark is the note of an unfinished scaling in the stream's metadata. After each of the ``intermediate_counts``,
+    the consumers must be current too.
     """
     for count in counts:
         is_intermediate = count in intermediate_counts
@@ -239,7 +254,7 @@ async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], interme
             lacks_tier = isinstance(error, RequestFailed) and error.code == Code.NO_TIER
             if is_intermediate and lacks_tier:
                 continue  # an account with tiers may have no limits for this count, but for the next
-            # an update that may still take effect needs its mark
+            # an update without a response may still take effect, so its mark must stay
             if not isinstance(error, RequestUncertain):
                 await _finish_scaling(updates.account, updates.info.name)
             raise
@@ -308,6 +323,7 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
         return []
     consumers = await account.consumers(stream) if info.state.consumer_count else []
     named_consumers = list(filter(_has_name, consumers))
+    # `is_held` marks an interest stream, which has limits retention only during the scaling
     if mark.is_held and len(named_consumers) < len(consumers):
         raise RepairRefused(
             f"stream {stream} cannot be scaled safely while it has a consumer without a name. Stop its client first"
@@ -316,16 +332,18 @@ async def _consumers_to_pin(account: JetStream, info: StreamInfo, mark: Mark) ->
 
 
 async def _scale_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:
-    """Let the pinned consumers inherit the stream's replica count again.
+    """Give the consumers of a scaled stream their replicas.
 
-    If the stream has limits retention in place of interest retention, also raise the consumers with a count of their
-    own.
+    A pinned consumer was set to one replica for the time of the scaling. It inherits the stream's count again. If
+    the stream gets interest retention back afterwards, the consumers with a count of their own get the stream's
+    count too: with that retention, a replica that lacks a consumer would drop messages.
     """
     stream = info.name
     replicas = info.replicas
     for consumer in await account.consumers(stream):
         config = unpinned(consumer.config)
-        if mark.is_held and config.get("num_replicas"):
+        returns_to_interest_retention = mark.is_held
+        if returns_to_interest_retention and config.get("num_replicas"):
             config["num_replicas"] = replicas
         if config != consumer.config:
             await account.update_consumer(stream, config)
@@ -372,7 +390,8 @@ async def raising_consumers(account: JetStream, info: StreamInfo, names: Iterabl
         return
     was_marked = mark_of(info.config) is not None
     if not was_marked:
-        # someone may have scaled the stream by hand; the update could then make it read its sources twice
+        # if someone has scaled the stream by hand, its first leader could read its sources twice after the update
+        # below. So change the leader first, where the version needs that
         await _leave_first_leader(account, info)
         info = await account.stream(stream)
         await account.update_stream(with_mark(info.config, new_mark(info)))
@@ -407,16 +426,19 @@ def time_to_copy(size: int, messages: int) -> float:
 async def settle(
     account: JetStream, info: StreamInfo, replicas: int, seconds: float = 0.0, *, is_fresh: bool = True
 ) -> StreamInfo:
-    """Wait until a stream has ``replicas`` current replicas, and return it. Raises ``RepairFailed`` after ``seconds``.
+    """Wait until a stream has ``replicas`` current replicas, and return its latest info.
 
-    The default timeout depends on the stream's size. If ``info`` ``is_fresh`` and shows that state, nothing is sent.
+    Raises ``RepairFailed`` after ``seconds``; 0 means the time to copy a stream of its size. ``is_fresh`` says that
+    ``info`` was just read, so that no request is needed if it already shows these replicas.
     """
     if is_fresh and info.is_settled(replicas):
         return info
     seconds = seconds or time_to_copy(info.state.bytes, info.state.messages)
     async for attempt in poll(seconds):
         with ignoring(*TEMPORARY):
+            # no retries within the request, because this loop retries
             info = await account.stream(info.name, patience=0)
+            # both must match: the current replicas, and the count in the configuration
             if info.is_settled(replicas) and info.replicas == replicas:
                 return info
             # a change of peers takes a second at best, and each request slows the servers down
@@ -434,8 +456,11 @@ async def _restore_contact_with_origins(account: JetStream, stream: str, former_
 
     After a change of the leader, ``former_contacts`` origins are enough, because one that was unreachable before the
     scaling stays so. Raises ``RepairFailed`` if several changes do not help.
+
+    The origins are the streams from which it copies. ``former_contacts`` is how many of them it reached before.
     """
     contacts = 0
+    # the first round only waits; each later round begins with a change of the leader
     for step_downs in range(_MAX_STEP_DOWNS + 1):
         if step_downs:
             await step_down(account, stream)
@@ -445,6 +470,7 @@ async def _restore_contact_with_origins(account: JetStream, stream: str, former_
                 # only a contact since the start of this wait counts
                 max_silence = min(attempt.waited, _NO_CONTACT_SECONDS)
                 info = await account.stream(stream, patience=0)
+                # `silent` has the seconds since the last contact with each origin, or -1 for never
                 contacts = sum(0 <= silence <= max_silence for silence in info.silent.values())
                 origin_count = len(info.config.get("sources") or ()) or 1  # a mirror has one origin
                 if contacts >= origin_count:
@@ -462,11 +488,13 @@ async def _finish_consumers(account: JetStream, info: StreamInfo, mark: Mark) ->
     Pinned consumers get their replicas. When those are current, each replicated consumer is updated once more, so
     that all its replicas learn their peers.
     """
+    # these versions keep ("pin") each consumer at one replica while its stream is scaled up
     may_have_pinned_consumers = needs_pins(info.version)
+    # on some versions, a replica that joins a group of two or more gets an outdated list of peers
     needs_peer_correction = _needs_second_update(account, info, had=2, wanted=info.replicas)
     if may_have_pinned_consumers:
         await _scale_consumers(account, info, mark)
-    # with interest retention, a replica that lacks a consumer would drop messages
+    # `is_held`: the stream returns to interest retention, where a replica that lacks a consumer would drop messages
     if may_have_pinned_consumers or needs_peer_correction or mark.is_held:
         await settle_consumers(account, info)
     if needs_peer_correction:
@@ -478,17 +506,23 @@ async def _finish_scaling(account: JetStream, stream: str, *, has_origins: bool 
     """End a scaling: complete the consumers, remove the ``Mark`` from the metadata, and restore the retention.
 
     If the stream ``has_origins``, it must have contact with them first. A stream without a mark needs only that.
+
+    The mark is the note of an unfinished scaling in the stream's metadata. Origins are the streams that it mirrors or
+    sources.
     """
     info = await account.stream(stream)
     mark = mark_of(info.config)
     if mark is not None:
         await _finish_consumers(account, info, mark)
     if has_origins:
+        # the number of origins that the stream reached before the scaling
         former_contacts = mark.upstreams if mark else 0
         await _restore_contact_with_origins(account, stream, former_contacts)
     if mark is not None:
         # read again, because an update replaces the whole configuration
         info = await account.stream(stream)
         await account.update_stream(without_mark(info.config))
+        # the stream had limits retention during the scaling, and the update has restored interest retention. Wait until
+        # all replicas are current again
         if mark.is_held:
             await settle(account, info, info.members, is_fresh=False)

@@ -41,7 +41,7 @@ _READS_HOST: Final = frozenset({"journalctl", "findmnt", "dmesg"})
 _CHANGES_FILES: Final = frozenset({"mv", "cp", "mkdir", "tar", "chown", "awk", "tr"})
 _SYSTEM_SUBJECTS: Final = ("$SYS.", "$JS.API.META.", "$JS.API.SERVER.", "$JS.API.ACCOUNT.PURGE.")
 _NO_SERVER: Final = frozenset({"context", "--help", "--version"})
-_MANAGERS: Final = frozenset({"systemd", "or Docker Compose"})
+_SERVICE_MANAGER_HEADINGS: Final = frozenset({"systemd", "or Docker Compose"})
 """Headings of alternative commands, one for each service manager. Only the one that fits is printed."""
 
 
@@ -51,9 +51,10 @@ def with_procedure(remedy: Remedy) -> Remedy:
 
 
 def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
-    """Convert the commands of a remedy to typed steps. Steps that are already typed stay.
+    """Convert the commands of a remedy to typed steps, such as ``Restart``. Steps that are already typed stay.
 
-    A string is printed as it is. A ``Command`` is omitted if the step before it already does its work.
+    A string is printed as it is. A ``Command`` is omitted if the step before it already does its work. For example,
+    a restart with systemd and its alternative for Docker Compose become the same step, which is kept once.
     """
     converted: list[AnyStep] = []
     for command in commands:
@@ -61,7 +62,7 @@ def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
             converted.append(Verbatim(command_of(command)))
         elif isinstance(command, Command):
             steps = [*_steps_of(command)]
-            repeats_for_other_manager = command.comment in _MANAGERS and steps == converted[-1:]
+            repeats_for_other_manager = command.comment in _SERVICE_MANAGER_HEADINGS and steps == converted[-1:]
             is_manual_edit = isinstance(steps[0], Edit) and command.change is None
             # CopyConfiguration includes the edit of names and addresses
             is_part_of_copy = is_manual_edit and _follows_copy(converted, command)
@@ -83,6 +84,7 @@ def _steps_of(command: Command) -> Iterator[AnyStep]:
     The command stays verbatim if it is not recognized, or if the typed step would lose the effect on data
     (``operation``) that the command declares.
     """
+    # `withheld` is the reason why a command cannot be shown
     is_special = bool(command.withheld) or command.is_shell_line or command.in_background
     can_be_recognized = bool(without_sudo(command.arguments)) and not is_special
     steps = [*_recognize(command)] if can_be_recognized else []
@@ -90,10 +92,13 @@ def _steps_of(command: Command) -> Iterator[AnyStep]:
     if not steps or would_lose_operation:
         steps = [Verbatim(command)]
     elif command.then:
+        # `then` is a program that runs only if the command succeeds; its steps are joined to the ones before
         next_command = Command(command.then, command.node, account=command.account)
         steps += (replace(step, is_joined=True) for step in _steps_of(next_command))
-    heading = "" if command.comment in _MANAGERS else command.comment
+    # a typed step fits every service manager, so it needs no heading that names one
+    heading = "" if command.comment in _SERVICE_MANAGER_HEADINGS else command.comment
     for position, step in enumerate(steps):
+        # the replicas that the command gives up are declared once, on its first step
         discards = command.discards if position == 0 else None
         yield replace(step, node=command.node, heading=heading, discards=discards, is_prepared=command.is_prepared)
 
@@ -124,6 +129,7 @@ def _generic_step(arguments: tuple[str, ...], command: Command) -> Run:
         # the node's unit can have another name than the default
         step_arguments = tuple(Unit() if argument == DEFAULT_UNIT else argument for argument in arguments)
     has_sudo = arguments != command.arguments
+    # if the node is a container, a program that uses its files must run inside it
     uses_node_files = program in _READS_FILES | _CHANGES_FILES
     return step_class(
         step_arguments, as_root=has_sudo, is_inside=uses_node_files, input=command.input, pipe=command.pipe
@@ -177,6 +183,9 @@ def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
     """Return the ``Nats`` step of a command that runs ``nats``, directly or at the end of a pipe.
 
     Return none if it contacts no server, or if ``--`` precedes more than one name: the step cannot express that.
+
+    The step separates the parts of the command line: the server option, the ``name`` of an object after ``--``, and the
+    program that feeds ``nats`` through a pipe or reads its output.
     """
     reads_from_pipe = command.arguments[0] != "nats"
     nats_command = command.pipe if reads_from_pipe else command.arguments
@@ -196,6 +205,7 @@ def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
     step = Nats(
         arguments,
         name,
+        # `nats server ...` only reads, unless it removes a peer; every other command counts as a change
         changes=not is_server_command or removed_peer is not None,
         is_system=needs_system_account,
         account=command.account,

@@ -64,10 +64,12 @@ async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, 
     else:
         given_addresses = [Address(url.host, url.port) for url in urls if url.protocol is Protocol.NATS]
         first_greetings = list((await _read_greetings(given_addresses, tls, seconds)).values())
+    # the advertised addresses that belong to no known node. They are only guesses, and so get a short timeout
     hosts_and_ports = map(route_address, _unassigned_urls(cluster, first_greetings))
     advertised = [Address(*host_and_port) for host_and_port in hosts_and_ports if host_and_port is not None]
     further_greetings = await _read_greetings(advertised[:_MAX_ADVERTISED], tls, brief(seconds))
 
+    # keep the servers of the same cluster that are not nodes yet, with one address for each
     found_ids = _node_names_by_server_id(cluster)
     cluster_names = {greeting.cluster for greeting in first_greetings}
     addresses_by_id = {
@@ -116,7 +118,11 @@ class Logins:
         seconds: float,
         stack: contextlib.AsyncExitStack,
     ) -> None:
-        """Prepare the logins of ``user``, each of which may take ``seconds``."""
+        """Prepare the logins of ``user``, each of which may take ``seconds``.
+
+        ``pods`` has the nodes that are reached through a forwarded port, by name. ``stack`` closes these ports and
+        all connections at the end.
+        """
         self._cluster = cluster
         self._user = user
         self._tls = tls
@@ -131,11 +137,13 @@ class Logins:
         The node's own address is tried first. If it is unknown or leads to another server, the addresses that the
         servers advertise to their clients are tried. Only a failure at the node's own address is reported.
         """
+        # the failure that the diagnosis has already had at this node's address, if it has tried
         greeting_failure = None
         if isinstance(node.greeting, Missing) and node.greeting.state is not State.NOT_ASKED:
             greeting_failure = node.greeting
         if node.is_down:
             down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
+            # if the address of the node was tried, the failure there is more precise than "down"
             failure = greeting_failure if greeting_failure and node.client_url else down
             return ProbeClient(node.name, login=ProbeStep(failure=failure, is_fault=True)), None
         if greeting_failure is not None:
@@ -143,6 +151,7 @@ class Logins:
             is_hung = greeting_failure.reason is Reason.NO_RESPONSE
             return ProbeClient(node.name, login=ProbeStep(failure=greeting_failure, is_fault=is_hung)), None
 
+        # this result stands if the node has no address of its own, and no advertised one leads to it
         failed_login = ProbeStep(
             failure=Missing.of(Reason.NO_CONNECTION, detail="its client address is unknown; use --server")
         )
@@ -170,6 +179,7 @@ class Logins:
         An address from a proxy's configuration gets the credentials only if its greeting is from a known node.
         """
         result = ProbeClient(target.endpoint.url, is_public=True)
+        # the obstacle is a known reason why this address cannot be tested from here
         if target.obstacle is not None:
             return replace(result, login=ProbeStep(failure=target.obstacle)), None
         origin = target.page.origin if target.page is not None else None
@@ -242,6 +252,7 @@ class Logins:
 
         The reported time is ``connect_seconds`` plus that of the login itself, without the wait for the account's turn.
         """
+        # logins of one account are spaced out, because simultaneous ones can exceed its limit on connections
         await wait_for_turn(self._user)
         began = time.perf_counter()
         try:
@@ -288,7 +299,10 @@ def _public_connection_failure(error: PathError, target: Target) -> ProbeStep:
 
 
 def _connection_failure(error: PathError, *, is_public: bool) -> ProbeStep:
-    """Return a failure before the login. It is a fault of the cluster only if it does not depend on this machine."""
+    """Return a failure before the login. It is a fault of the cluster only if it does not depend on this machine.
+
+    ``is_public`` is true for an address that is published for clients, and false for the address of a single node.
+    """
     cause = error.__cause__
     if error.stage in {Stage.NAME, Stage.TCP}:
         # names and firewalls can differ here; only a public address that refuses does so for all clients

@@ -39,12 +39,14 @@ def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
 
     A report on bundles only says where its commands belong. Unfinished work comes before any new offer.
     """
+    # `origin` is set only for bundles: it is the machine that the commands are for
     if report.origin is not None:
         yield from map(NextStep, _origin_lines(report, report.origin))
         return
     if report.pending_restart:
         yield NextStep("To complete the repair", shell_line(*report.pending_restart))
         return
+    # commands that were interrupted earlier
     for interrupted in report.unfinished:
         text = "To continue" if interrupted.command else f"To continue, repeat that `{interrupted.name}`."
         yield NextStep(text, interrupted.command, repairs=True)
@@ -54,6 +56,7 @@ def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
     )
     if can_continue_now:
         return
+    # the commands that repair the problems, or collect missing evidence
     offers = list(_offers(report))
     yield from offers
     # Setting up access restarts a node, and a few selected checks do not show that this is a good time for it.
@@ -72,6 +75,7 @@ def _offers(report: Report) -> Iterator[NextStep]:
     A person at a terminal gets one `fix` that does both, if there is one. Otherwise a command that reads more nodes
     comes before the repair, and any other diagnosis comes after it.
     """
+    # `reading_repair` is a `fix` that also reads the unread nodes. A narrowed report has only selected checks
     offers_one_command = report.is_interactive and report.reading_repair and not report.is_narrowed
     if offers_one_command:
         purpose = "To check and repair all nodes (asks before changes)"
@@ -80,6 +84,7 @@ def _offers(report: Report) -> Iterator[NextStep]:
         yield NextStep(purpose, shell_line(*report.reading_repair), reads_nodes=True, repairs=True)
         return
     repair = repair_step(report)
+    # `next_command` collects the evidence that this run lacks; here it reads further nodes
     if report.next_reads_nodes:
         yield NextStep("To see the rest", shell_line(*report.next_command), reads_nodes=True)
         if repair:
@@ -97,6 +102,7 @@ def repair_step(report: Report) -> NextStep | None:
 
     If that command does not repair all problems, the text names the checks whose problems it repairs.
     """
+    # the root causes, whose remedies offer one common `fix` command wherever that is possible
     problems = [root for root in report.with_one_repair().roots if root.severity > Severity.INFO]
     codes_by_command: dict[str, list[str]] = {}
     for problem in problems:

@@ -41,11 +41,14 @@ def step_lines(planned: PlannedStep) -> list[str]:
     """Return the reason, the place, the costs and the results of a repair."""
     step = planned.step
     lines = [f"for:   {planned.code} {one_line(planned.problem)}", f"where: {one_line(step.where)}"]
+    # the parts are labelled texts, such as a condition or a cost. Those labelled "Then" are follow-ups, which are
+    # listed after the step's own changes as "later"
     for label, text in step.parts:
         if label != "Then":
             prefix = f"{label.lower()}:"
             lines.append(f"{prefix:<6} {one_line(text)}")
     lines += [f"then:  {one_line(change)}" for change in step.changes]
+    # the lines that show how files change
     lines += map(one_line, planned.difference)
     lines += [f"later: {one_line(text)}" for label, text in step.parts if label == "Then"]
     if planned.cause is not None:

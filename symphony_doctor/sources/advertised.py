@@ -30,6 +30,7 @@ async def greet_advertised(
     A loopback address is tested only if the instance runs on this machine. ``known`` returns the greetings that the
     run reads anyway, which saves a second connection.
     """
+    # a directory with a scheme, such as ssh://, is on another host or in a container
     is_instance_elsewhere = not _is_local(ui.host) or "://" in (ui.directory or "")
     if _is_local(address.host) and is_instance_elsewhere:
         greeting: Evidence[Greeting] = _not_testable_from_here(address)
@@ -58,6 +59,7 @@ async def _read_greeting(address: Address, deadline: Deadline) -> Evidence[Greet
     if failure is Reason.REFUSED and await _is_name_of_this_machine(address.host, deadline):
         # here the name leads to loopback, so the refusal is not evidence about what extensions reach
         return _not_testable_from_here(address)
+    # the port sent something other than a client greeting, and showed no TLS certificate
     if failure is Reason.UNREADABLE and not isinstance(response.certificate, Seen):
         # with TLS, it could instead be a server that greets only clients with a certificate
         return Missing.of(Reason.WRONG_KIND, address.text, "a NATS port that is not for clients")

@@ -194,11 +194,13 @@ def open_backup(path: Path, up_to: datetime | None = None) -> Backup:
     newest_incomplete = None
     first_error = ""
     list_hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
+    # newest first. `listed.backup` is None if its manifest cannot be read, and `listed.reason` says why
     for listed in list_backups(path):
         if up_to is not None and listed.started_at > up_to:
             continue
         is_named = listed.folder == path
         is_requested = is_named or listed.started_at == up_to
+        # a suffix on the name of the folder marks a backup that is not complete
         is_incomplete = bool(listed.folder.suffix) or listed.state == "incomplete"
         if is_incomplete and not is_requested:
             # remember it for the error message, in case no complete backup follows

@@ -100,6 +100,7 @@ def _public_targets(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]
         return list(by_endpoint.values())
 
     websockets = (target.endpoint for target in balancer_targets if target.endpoint.protocol is Protocol.WEBSOCKET)
+    # the usual WebSocket address gets the path that a load balancer is known to forward, if there is one
     forwarded_path = next((websocket.path for websocket in websockets), "/")
     for url in urls:
         if url.protocol is Protocol.HTTP:
@@ -161,6 +162,9 @@ def _best_targets(
     """Yield the best address of one load balancer for each service. It runs on this machine if ``is_here``.
 
     Prefer an address that can be tested from here, then one with TLS, then one with a host name.
+
+    A frontend is one listener of the load balancer, with the service that it forwards to. ``urls`` are further
+    addresses that may name its machine.
     """
 
     def preference(frontend: _Frontend) -> tuple[bool, bool]:
@@ -177,9 +181,11 @@ def _best_targets(
     for service in Service:
         targets = []
         for frontend in frontends:
+            # on a port with both kinds of frontend, only the TCP one counts
             is_hidden_by_tcp = frontend.forwarding.layer is not Layer.TCP and frontend.listener.port in tcp_ports
             if frontend.service is service and not is_hidden_by_tcp:
                 targets.append(_frontend_target(cluster, frontend, machine_names, is_here=is_here))
+        # an obstacle is a reason why the address cannot be tested. Among equals, `min` keeps the preferred order
         best = min(filter(None, targets), key=lambda target: target.obstacle is not None, default=None)
         if best is not None:
             yield best
@@ -197,6 +203,9 @@ def _frontend_target(
 
     ``is_here`` means that the load balancer runs on this machine. Otherwise, a listener without a name or on loopback
     cannot be tested, and its target asks for ``--url``.
+
+    The target requests a host name, and can connect to another ``address``: the one that the listener is bound to.
+    ``machine_names`` are the known names of the load balancer's machine.
     """
     service, forwarding, listener = frontend
     path = _path_to_request(service, forwarding)
@@ -210,9 +219,11 @@ def _frontend_target(
     if name is None:
         return None
 
+    # a plain TCP forwarding, which adds neither TLS nor a PROXY header, lets clients see the TLS of the nodes
     passes_tls_through = forwarding.layer is Layer.TCP and service is Service.WEBSOCKET and not forwarding.wrappers
     has_tls = listener.tls or (passes_tls_through and any(map(_has_websocket_tls, cluster.nodes)))
     endpoint = Endpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
+    # the name does not make a valid URL
     if name and parse_endpoint(endpoint.url) is None:
         return None
     is_loopback = (address or name) in LOOPBACK_HOSTS or address.startswith("127.")
@@ -286,6 +297,9 @@ def _websocket_target(node: Node, cluster: Cluster, outside: AddressMap, page: E
     """Return the WebSocket port of a node as a target; ``None`` if it has none that this machine can reach.
 
     The port is the one that the running server reports. Without such a report, it is the one in nats.config.
+
+    ``outside`` translates an address in a container to one that this machine can reach. ``page`` is the address of the
+    UI, for the Origin header of the handshake.
     """
     listener = node.server.value.listener(Port.WEBSOCKET) if isinstance(node.server, Seen) else None
     configured = node.nats_config.value.websocket if isinstance(node.nats_config, Seen) else None
@@ -327,6 +341,10 @@ def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Targe
     """Yield the addresses that servers advertise to clients, each with the node that it is known to belong to.
 
     The address of a node that does not respond is omitted, so that it costs no second timeout.
+
+    That node is the owner of the address. An address without an owner is yielded only if all nodes respond, and none of
+    the containers has its own network. A loopback address of another machine is yielded with the reason why it cannot
+    be tested. ``outside`` has the containers of the nodes.
     """
     # an address without an owner may be that of a server that hangs, or be valid only among containers
     has_container_network = any(container.own_network for container in outside.containers.values())
@@ -362,6 +380,7 @@ def _only_address(node: Node) -> Endpoint | None:
         host = node.server.value.client_host
         port = node.server.value.client_port
         return None if host in ALL_INTERFACES else Endpoint(Protocol.NATS, host.lower(), port)
+    # without VARZ, nats.config shows whether there is only one address, and the greeting shows which
     if isinstance(node.greeting, Missing) or isinstance(node.nats_config, Missing):
         return None
     config = node.nats_config.value

@@ -78,6 +78,7 @@ async def _rule_out_tls(host: str, port: int, deadline: Deadline) -> Missing | N
         response = await get(host, port, "/api/v1/ping", deadline)
     except TimeoutError:
         return Missing.of(Reason.REQUEST_TIMED_OUT, where)
+    # a reset, or a reply that is not HTTP, is how a port with TLS may react
     except (ConnectionResetError, NotHttpError):
         return None
     except ConnectionRefusedError:

@@ -30,6 +30,8 @@ async def prepare_tunnels(
     """Prepare this command's SSH tunnels to the nodes on other machines, and read those nodes' certificates.
 
     If no node is on this machine, most connections need a tunnel, so the tunnels also log in at once.
+
+    ``files`` is what was read of the nodes. The doctor is "outside" if all nodes are on other machines.
     """
     addresses = hosts.addresses
     ssh_hosts = {node.place: node.host for node in nodes if isinstance(node.host, SshHost)}
@@ -43,6 +45,7 @@ async def prepare_tunnels(
         return  # this command keeps no SSH connections open
     reached = _reached_nodes(other_machines, files, hosts)
     reached_places = {node.place for node in reached}
+    # record the nodes that SSH has reached, and forget the others
     tunnels.update(reached, other_machines.keys() - reached_places, seconds)
 
     # a node needs the CA files of its peers too, because its own may be the damaged one
@@ -94,12 +97,16 @@ def _loopback_ports(node: NodeFiles) -> Mapping[int, str]:
 
 
 async def _certificates(node: NodeFiles, files: FileSystem, deadline: Deadline) -> bytes:
-    """Return the certificate and the ``ca_file`` of a node's client port. The doctor trusts them, as on the node."""
+    """Return the certificate and the ``ca_file`` of a node's client port. The doctor trusts them, as on the node.
+
+    The result is PEM text; empty if the port has no TLS, or the files cannot be read.
+    """
     tls = node.nats_config.value.client_tls if isinstance(node.nats_config, Seen) else None
     if tls is None:
         return b""
     paths = [Path(path) for path in (tls.certificate, tls.authorities) if path]
     try:
+        # `settle` runs the blocking reads, and fetches the files first if they are on another host
         contents = await files.settle(
             lambda: [files.read_file(path, _MAX_CERTIFICATE_BYTES) for path in paths], deadline
         )

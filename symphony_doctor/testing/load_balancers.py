@@ -70,6 +70,7 @@ def behind(cluster: Cluster, *configurations: str | Missing) -> Cluster:
         if isinstance(text, Missing):
             balancers.append(LoadBalancer(path, text))
             continue
+        # `str` takes the place of the function that masks secrets, so nothing is masked
         balancing = by_content.parse(text.encode(), path, _no_included_files, str)
         balancers.append(LoadBalancer(path, Seen(balancing, path)))
     matched_balancers = match_servers_to_nodes(balancers, cluster.nodes)

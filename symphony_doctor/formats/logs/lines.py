@@ -96,6 +96,7 @@ def read_line(raw: bytes, clock: Clock) -> LogLine:
     text = raw[:MAX_LINE].decode("utf-8", "replace").rstrip("\r\n")
     text = _COLOUR.sub("", text).removeprefix("\ufeff")
     if server_line := _SERVER_LINE.match(text):
+        # a line that nats-server itself has written has no prefix, and so names no service and no host
         return LogLine("", "", _iso_time(server_line, clock), text)
     # tools such as docker compose and kubectl put the name of the service before each line
     service = host = ""
@@ -117,13 +118,16 @@ def _read_text_line(text: str, service: str, host: str, clock: Clock) -> LogLine
     if header := _SYSLOG.match(text):  # the classic form: "Jan  8 15:04:05 host program: "
         return LogLine(service, header["host"], _syslog_time(header, clock), unwrap(text[header.end() :]))
     logged_at = None
+    # a date and time near the start, such as "2025-01-08T15:04:05Z"; or else a Unix time as the first word
     if timestamp := _TIME.search(text, 0, _MAX_TIME_OFFSET):
         logged_at = _iso_time(timestamp, clock)
     elif epoch := _EPOCH.match(text):
         return LogLine(service, epoch["host"] or host, _epoch_seconds(epoch[1]), unwrap(text[epoch.end() :]))
+    # a line of pairs, such as "time=... host=node1 msg=...", can name its host
     if not host and _PAIRS.match(text):
         host_pair = _PAIR_HOST.search(text)
         host = host_pair[1] if host_pair else ""
+    # the newer forms of syslog, whose time was read above: "2025-01-08T15:04:05 host program: ", and RFC 5424
     if header := _ISO_SYSLOG.match(text) or _NUMBERED_SYSLOG.match(text):
         host = header["host"]
         text = text[header.end() :]
@@ -273,7 +277,11 @@ def is_newest_first(data: bytes, clock: Clock) -> bool:
 
 
 def with_labels(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    """Prefix each line with the name from the preceding heading of tail or ansible."""
+    """Prefix each line with the name from the preceding heading of tail or ansible.
+
+    A heading is ``==> FILE <==`` or ``HOST | CHANGED | rc=0 >>``. After it, a line becomes ``FILE:line`` or
+    ``HOST:line``. The ``blocks`` can end within a line; the yielded ones have whole lines.
+    """
     label = b""
     partial_line = b""
     for block in chain(blocks, (b"\n",)):  # the added line break ends the last line

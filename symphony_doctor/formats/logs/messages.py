@@ -193,7 +193,7 @@ _ROUTE_REASONS: Final = (
     ("Route Error", "refused"),
 )
 # errors on a route port that come from port scans, health checks or the doctor's own certificate probe
-_PROBED: Final = (
+_ERRORS_FROM_PORT_PROBES: Final = (
     "handshake error: EOF",
     "connection reset by peer",
     "i/o timeout",
@@ -293,6 +293,7 @@ def loading_statements(data: bytes, *, mixed: bool) -> Iterator[tuple[int, State
     last_loading = data.rfind(_LOADING)
     if last_loading < 0 or (not mixed and data.rfind(b"Server is ready") > last_loading):
         return
+    # these lines begin with "Starting restore for stream 'ACCOUNT > NAME'" or "Restored ... for stream ..."
     for match in _LOADING_CHANGE.finditer(data):
         action, raw_stream = match.groups()
         kind = LineKind.LOADING if action.startswith(b"Starting") else LineKind.LOADED
@@ -335,12 +336,14 @@ def _route_problem(message: str) -> Statement | None:
 
     Errors that a port scan or a health check causes do not count.
     """
+    # a message about a route has "HOST:PORT - rid:NUMBER - " before its text; the first group is the address
     route = _RID.search(message) if " - rid:" in message else None
-    if route is None or any(fragment in message for fragment in _PROBED):
+    if route is None or any(fragment in message for fragment in _ERRORS_FROM_PORT_PROBES):
         return None
     # the port of a connection that came in means nothing: the host is all that is known of the peer
     host, _, _ = route[1].rpartition(":")
     text = message[route.end() :]
+    # a statement has its kind, a reason (none for a lost route), and the peer
     if lost := _LOST_ROUTE.search(text):
         server_name = lost[1]
         return Statement(LogKind.ROUTE_LOST, "", server_name or host)

@@ -20,6 +20,9 @@ def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
     A server reserves the announced size for a restore, and otherwise counts each message as it stores it. The caller
     sends the rest of ``file`` unchanged. Without ``has_consumers``, the replacement omits the consumers. Of a tar
     file, nothing is read or returned. Raises ``ValueError``.
+
+    The archive is compressed in S2 chunks. Its content is a magic number, an entry with the stream's state as JSON, an
+    entry for each consumer, and then the messages.
     """
     start = file.tell()
     is_tar = name_of(file.read(64)) == TAR
@@ -34,6 +37,7 @@ def unsized_start(file: BinaryIO, *, has_consumers: bool = True) -> bytes:
         for _ in range(state.pop("consumer_count", 0)):
             reader.read_entry()  # one entry for each consumer follows the state
     new_state_entry = replace(state_entry, data=json.dumps(state).encode())
+    # `unread` is the rest of the last chunk that was taken from the file, which must not be lost
     return S2_HEAD + chunks_of(MAGIC + new_state_entry.encode() + reader.unread)
 
 

@@ -54,6 +54,7 @@ def newest(jwts: Iterable[Jwt]) -> Jwt:
         raise JwtChangeError("the cluster's operator has signed none of its copies")
     latest_time = max(map(issued_at, candidates))
     latest_jwts = [jwt for jwt in candidates if issued_at(jwt) == latest_time]
+    # a JWT covers another if it has the same claims, and at least the same revocations
     for jwt in latest_jwts:
         if all(covers(jwt, other) for other in latest_jwts):
             return jwt
@@ -167,12 +168,15 @@ def with_lasting_key(jwt: Jwt, operator: str, salt: str) -> Jwt:
 
     That key and its two tags replace any earlier ones. An empty salt only removes them. A JWT that has the key already
     is returned unchanged.
+
+    One tag records the salt, and the other the public key. The key can so be derived again, and need not be stored.
     """
     claims = claims_of(jwt)
     old_key = nkey.public_of_seed(derived_seed(operator, jwt.subject, jwt.key_salt))
     new_key = nkey.public_of_seed(derived_seed(operator, jwt.subject, salt))
     if salt and salt == jwt.key_salt and new_key in jwt.signing_keys:
         return jwt
+    # both tags begin with KEY_TAG
     old_tags = [tag for tag in claims["nats"].get("tags") or () if str(tag).startswith(KEY_TAG)]
     # the earlier key can be derived from another seed of the operator, so its tag names it too
     tagged_keys = [tag.removeprefix(SIGNER_TAG).upper() for tag in old_tags]

@@ -114,6 +114,8 @@ def user_claims(
 
     `publish` and `subscribe` are the allowed subjects; if they are empty, all are allowed. A `scoped` user has no
     permissions and limits of its own, because its signing key sets them. Times are Unix seconds.
+
+    `public` is the user's public key. A `bearer` user can log in with the JWT alone, without its seed.
     """
     nats: dict[str, Any] = {"pub": {}, "sub": {}, "issuer_account": issuer_account}
     if not scoped:

@@ -22,11 +22,14 @@ def merged_claims(base: Jwt | None, overwritten: Sequence[Jwt], last: Jwt) -> di
     updates = (*overwritten, last)
     writer_reads_resolvers = any(DOCTOR_TAG in str(claims_of(update)["nats"].get("tags")) for update in updates)
     claims = claims_of(last)
+    # the issuer, the issue time and the id stay those of the last update, whatever the merge does
     signing_claims = {name: claims[name] for name in SIGNING_CLAIMS if name in claims}
     base_revocations = set(base.revocations) if base else set()
     for earlier in reversed(overwritten):
         if base is not None and writer_reads_resolvers:
+            # a three-way merge, in which the later update wins a conflict
             claims = _merge(claims_of(base), claims_of(earlier), claims)
+        # keep each revocation that the earlier update has added, with the later time if both have one
         for user, revoked_at in set(earlier.revocations) - base_revocations:
             revocations = claims["nats"].get("revocations") or {}
             claims["nats"]["revocations"] = revocations | {user: max(revoked_at, revocations.get(user, 0))}

@@ -142,9 +142,11 @@ def find_seeds(text: str) -> tuple[SeedSpan, ...]:
     for match in _SECRET_CANDIDATE.finditer(text):
         if match.start() < end:
             continue  # inside the previous key
+        # None if the checksum does not match
         body = _decode_base32(match[1].upper())
         if body is not None:
             start, end = match.span(1)
+            # a seed begins with S and encodes its kind of key; an expanded private key has no kind
             kind = _seed_kind(body) if text[start] in "Ss" else None
             spans.append(SeedSpan(start, end, kind))
     return tuple(spans)

@@ -126,6 +126,7 @@ def _monitoring(config: Map) -> MonitoringListen | None:
     client = _listen(config, DEFAULT_CLIENT_PORT)
     for name in ("http", "http_port", "monitor_port", "https", "https_port"):
         value = config.get(name)
+        # the value is PORT or HOST:PORT; the first setting with a port counts
         address = str(value.value) if isinstance(value, Scalar) else ""
         written_host, _, written_port = address.rpartition(":")
         port = _port_number(written_port)
@@ -351,6 +352,9 @@ def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Ite
 
     Of a repeated key, the last value counts. ``rule`` is the allowlist for the value, and ``show`` masks the keys and
     values that it does not allow.
+
+    The allowlist mirrors the structure of the file: a ``Block`` has a rule for each key in it, and ``None`` allows
+    nothing. ``show`` returns the text to show, and whether it is masked.
     """
     if isinstance(value, Map):
         last_entries = {canonical_key(entry.key): entry for entry in value.entries}

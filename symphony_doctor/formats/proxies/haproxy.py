@@ -49,7 +49,10 @@ class _Reader:
         self.certificate_base = _certificate_base(sections)
 
     def read(self, conditions: Iterable[Line]) -> Balancing:
-        """Return a pool for each backend that has servers. ``conditions`` are lines such as ``.if``, left undecided."""
+        """Return a pool for each backend that has servers. ``conditions`` are lines such as ``.if``, left undecided.
+
+        The doctor does not evaluate them. So the result lists each as a reason why it is unknown which lines apply.
+        """
         self.undecided += [_unknown(line.where, f"{line.words[0]}: which lines apply") for line in conditions]
         frontends_by_backend = by_key(self._backend_references())
         pools = []
@@ -61,6 +64,7 @@ class _Reader:
             if section.keyword == "listen" and has_servers:
                 frontends.insert(0, section)  # it is its own frontend
             pool = self._pool(section, frontends)
+            # an open-ended pool has servers that the file does not list, such as those of a server-template
             if pool.servers or pool.open_ended:
                 pools.append(pool)
         return Balancing("HAProxy", tuple(pools), tuple(self.undecided))
@@ -96,7 +100,11 @@ class _Reader:
         return Layer.HTTP if modes and modes[-1] == "http" else Layer.TCP
 
     def _pool(self, backend: Section, frontends: Iterable[Section]) -> Pool:
-        """Convert a backend to a pool, with one forwarding for each distinct frontend."""
+        """Convert a backend to a pool, with one forwarding for each distinct frontend.
+
+        A forwarding describes how one frontend passes traffic to the pool. ``open_ended`` in the result is the reason
+        why the file may not list all servers; empty if it does.
+        """
         servers: list[PoolServer] = []
         open_ended = ""
         for line in backend.lines:
@@ -122,6 +130,7 @@ class _Reader:
     def _server(self, line: Line) -> PoolServer:
         """Convert a line ``server NAME ADDRESS [OPTION...]`` to a server of a pool."""
         _, _, written, *options = line.words
+        # drop a prefix for the address family, such as ipv4@ or tcp6@
         address = FAMILY.sub("", written)
         # a remaining prefix, such as unix@, is not that of a TCP address
         split = None if "@" in address else host_port(address)
@@ -182,7 +191,9 @@ class _Reader:
         """
         title = f"{front.keyword} {self.redact(front.name)}"
         request_lines = [*front.lines] if front is back else [*front.lines, *back.lines]
+        # with the lines of `defaults`, which both sections may share, so each line is taken once
         response_lines = tuple(dict.fromkeys((*self._lines(back), *self._lines(front))))
+        # the ports of the frontend, and a URL path that leads from them to this backend
         listeners, path = entrance(front, back.name, self.certificate_base, self.redact)
         return Forwarding(
             title,
@@ -228,6 +239,7 @@ class _Reader:
             shown = self._rule_without_condition(line)
             if action == "set-header" and value == _HANDSHAKE_HEADERS[header]:
                 continue  # it sets the value that a handshake has anyway
+            # "if" or "unless" make the rule conditional, and "%" begins a variable
             is_certain = _CONDITIONS.isdisjoint(line.words) and "%" not in value
             if action in {"del-header", "set-header"} and is_certain:
                 expected = f"the header {header.capitalize()} unchanged from the client"

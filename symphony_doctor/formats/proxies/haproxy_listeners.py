@@ -33,6 +33,7 @@ def entrance(
     The path is ``None`` if none is certain. ``certificate_base`` is the value of ``crt-base``.
     """
     conditions = [line.words[2:] for line in front.lines if line.starts("use_backend", backend)]
+    # for each `use_backend` rule of this backend, the host names and a path that meet its condition
     routes = [_route(front, condition, redact) for condition in conditions]
     is_default_backend = not conditions or any(line.starts("default_backend", backend) for line in front.lines)
     if is_default_backend:
@@ -49,6 +50,7 @@ def entrance(
                 port,
                 tls="ssl" in bind.words,
                 names=route.names,
+                # the names are those of only one rule, so further rules may accept others
                 takes_other_names=not route.names or len(conditions) > 1,
                 certificate_files=tuple(map(redact, _certificate_files(bind, certificate_base))),
                 expects_proxy_protocol="accept-proxy" in bind.words,
@@ -79,6 +81,8 @@ def _route(front: Section, condition: Sequence[str], redact: Callable[[str], str
 
     Only the first alternative of the condition counts. The path is ``None`` for ``unless``, and if the condition tests
     anything but a plain path, a plain host name, or the headers of the handshake.
+
+    For example, ``if { hdr(host) nats.example.com } { path_beg /ws }`` gives that host name and the path /ws.
     """
     if condition and condition[0] != "if":
         return _Route(names=(), path=None)
@@ -86,6 +90,7 @@ def _route(front: Section, condition: Sequence[str], redact: Callable[[str], str
     path = "/"
     is_certain = True
     first_alternative, *_ = re.split(r" (?:or|\|\|) ", " ".join(condition[1:]))
+    # each term of the condition is a test in braces, or the name of an ACL that the frontend defines
     for inline_test, acl_name in _TERM.findall(first_alternative):
         tests = [inline_test.split()] if inline_test else _acl_tests(front, acl_name)
         # a test is the name of what HAProxy fetches from the request, then flags and values

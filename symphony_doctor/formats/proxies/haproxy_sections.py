@@ -71,6 +71,7 @@ def parse_sections(data: bytes, path: str) -> tuple[tuple[Section, ...], tuple[L
         if line.words[0].startswith("."):
             conditions.append(line)
         elif line.words[0] in SECTIONS:
+            # a new header ends the previous section; before the first header, this adds nothing
             sections += _section(header, lines)
             header = line
             lines = []

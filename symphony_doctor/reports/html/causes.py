@@ -35,7 +35,11 @@ def causes_of(problems: Mapping[int, Problem]) -> tuple[Cause, ...]:
 
 
 def _cause(card_number: int, problem: Problem) -> Cause:
-    """Return a problem as a cause, with the nodes and subjects that the drawing marks for it."""
+    """Return a problem as a cause, with the nodes and subjects that the drawing marks for it.
+
+    A problem has root findings, and the findings that these explain. A note is a problem of severity INFO. Only the
+    nodes of the roots are marked, because the other findings also name healthy nodes that observe the fault.
+    """
     findings = (*problem.roots, *problem.explained)
     faults = [reported for reported in findings if reported.severity > Severity.INFO]
     # a note marks no node, but the faults that it explains do

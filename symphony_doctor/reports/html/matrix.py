@@ -114,6 +114,7 @@ def _shared_rows(streams: Iterable[Placement], faulty_count: int) -> Iterator[Ro
     for stream in streams:
         separate_name = stream.stream if separates_faulty and stream.is_faulty else None
         settings = (stream.account, stream.account_name, stream.storage, stream.num_replicas)
+        # no leader, replicas on peers that are not nodes, and replicas that no server stores
         faults = (stream.has_leader, stream.elsewhere, stream.unplaced)
         key = (separate_name, settings, cached_layout(stream.copies), faults)
         groups.setdefault(key, []).append(stream)

@@ -77,6 +77,7 @@ def to_screen(
     If the first problem would scroll out of view, a recap of the root causes precedes the verdict.
     """
     if verbosity == 0:
+        # merge the problems that one rebuild of a node repairs, so that the short report offers it only once
         report = with_one_cause_per_rebuild(report)
     judged = verdict(report)
     if verbosity < 0:
@@ -107,6 +108,9 @@ def _fitting_body(
 
     Parts are omitted in the order of ``Omitted``, the least important first. If the body does not fit even then,
     it scrolls in any case, and only the usual parts are omitted.
+
+    ``Omitted`` numbers the parts from 1. The usual parts are the manual steps that a command replaces; with a single
+    fault, also the areas, the related findings and the fallbacks.
     """
     fault_count = sum(not problem.is_note for problem in problems)
     last_usual_part = Omitted.FALLBACKS if fault_count == 1 else Omitted.MANUAL_STEPS
@@ -122,6 +126,7 @@ def _fitting_body(
         shown = shortened(problems, next_steps, parts)
         return _body(report, shown, _remaining_areas(areas, parts), width, 0, is_dense=Omitted.SPACING in parts)
 
+    # omit one more part at a time, until the body fits or the last allowed part is gone
     omitted: list[Omitted] = []
     page = body_without(omitted)
     while page.rows() > max_rows and last_part not in omitted:
@@ -132,7 +137,8 @@ def _fitting_body(
         usual_parts = [part for part in omitted if part <= last_usual_part]
         return body_without(usual_parts) if may_omit_more else page
 
-    # omitting the last part can have made room for some that were omitted before it
+    # omitting the last part can have made room for earlier ones. Try to bring those beyond the fallbacks back, the most
+    # important first
     restorable = [part for part in omitted[:-1] if part > Omitted.FALLBACKS]
     for part in reversed(restorable):
         longer_page = body_without(set(omitted) - {part})
@@ -195,7 +201,11 @@ def _body(
 def _add_outline(
     page: ReportPage, report: Report, areas: Sequence[Area], *, follows_access_line: bool, verbose: bool
 ) -> None:
-    """Add the matrix of a probe, or else the rows of the ``areas``. A verbose report also counts their checks."""
+    """Add the matrix of a probe, or else the rows of the ``areas``. A verbose report also counts their checks.
+
+    The matrix has the results of `probe`. An area is a group of checks with one row. Without -v, the skipped areas
+    share a row. With ``follows_access_line``, no empty line precedes the rows.
+    """
     probe = report.overview.probe
     if probe is not None:
         if rows := matrix(probe):
@@ -241,6 +251,7 @@ def _conclusion(report: Report, judged: Verdict, width: int, changes: Sequence[s
     has_long_verdict = len(judged.next_steps) > 1 or cell_len(judged.text) >= page.width
     if not (is_short_healthy_report and has_long_verdict):
         page.blank()
+    # a cluster that is healthy now gets one line on its worst incident of the last 24 hours
     if incident := earlier_words(report):
         hints = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
         fitting_hint = next((hint for hint in hints if cell_len(incident + hint) <= page.width), "")
@@ -374,6 +385,7 @@ class ReportPage(Page):
         If only the texts are the same, the commands stay. A new repair is remembered under the ``code`` of its
         problem.
         """
+        # `by_hand` are the manual steps, and `parts` the labelled texts around the action, such as its condition
         is_long = bool(repair.by_hand or repair.parts) or len(repair.title) > self.width
         if is_long and repair in self._code_by_repair:
             title = f"The same as for {self._code_by_repair[repair]} above"
@@ -416,6 +428,9 @@ class ReportPage(Page):
         """Add repairs, each with its `fix` commands and its manual steps.
 
         Fallbacks, for the case that the first repairs do not help, come last. Only -v shows their manual steps.
+
+        The label is "Fix" for the first remedy of a finding, "Or" for an alternative to it, and "Else" for a fallback.
+        The manual steps of an alternative are always shown.
         """
         if repairs and not self.is_dense:
             self.blank()
@@ -426,6 +441,7 @@ class ReportPage(Page):
             shares_command = following and following.is_first and following.fix_commands == repair.fix_commands
             if shares_command and not repair.by_hand:
                 continue  # the command is shown once, below the following repair
+            # the lead is a sentence that names the machine on which to run the commands
             if repair.fix_lead and repair.fix_commands:
                 self.wrap([(repair.fix_lead, "")], indent=2)
             for command in repair.fix_commands:

@@ -91,6 +91,9 @@ def _shortened_repairs(
     """Return the repairs of a problem without the ``omitted`` parts.
 
     Commands of the doctor that would compete with the ``next_steps`` at the end of the report are removed or folded.
+
+    A repair is covered if one of the next steps applies it, or must come before it. Folded manual steps are shown only
+    with -v. A fallback is a repair for the case that the first one does not help.
     """
     short_repairs = []
     for repair in repairs:
@@ -99,10 +102,12 @@ def _shortened_repairs(
         else:
             is_replaced_by_fix = bool(repair.fix_commands) and Omitted.MANUAL_STEPS in omitted
             short = replace(repair, is_folded=is_replaced_by_fix or _competes(repair, next_steps))
+        # without any steps, not even their number is shown
         if repair.fix_commands and Omitted.STEP_COUNTS in omitted:
             short = replace(short, by_hand=())
         short_repairs.append(short)
 
+    # the fallbacks of a covered repair are dropped earlier than those of other repairs
     is_offered = any(is_covered(repair, next_steps) for repair in repairs)
     omits_fallbacks_of_offer = Omitted.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
     if (is_offered and omits_fallbacks_of_offer) or Omitted.ALL_FALLBACKS in omitted:
@@ -129,16 +134,21 @@ def _without_commands(repair: Repair, next_steps: Sequence[NextStep], omitted: C
     """Remove from a repair the commands that the ``next_steps`` at the end of the report repeat or must precede.
 
     Its manual steps are removed if the final command both reads all nodes and repairs. Otherwise they can be folded.
+
+    The next steps are the commands after the verdict. Folded manual steps are shown only with -v.
     """
+    # its only step is another diagnosis, which the end of the report offers
     if repair.only_diagnoses:
         return replace(repair, title=f"{repair.title}, with the command at the end", by_hand=())
     if any(step.reads_and_repairs for step in next_steps):
         return replace(repair, fix_commands=(), by_hand=())
     final_commands = {step.command for step in next_steps}
     other_commands = tuple(command for command in repair.fix_commands if command not in final_commands)
+    # more nodes must be read first, so no `fix` is offered yet
     if any(step.reads_nodes for step in next_steps):
         other_commands = ()
     # a single command that `fix` cannot replace, such as `join`, is the remedy itself
     is_dispensable = repair.length > 1 or bool(repair.fix_commands)
+    # steps that call the doctor would compete with the final command
     is_folded = is_dispensable and (repair.calls_doctor or Omitted.MANUAL_STEPS in omitted)
     return replace(repair, fix_commands=other_commands, is_folded=is_folded)

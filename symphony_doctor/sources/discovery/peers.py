@@ -67,10 +67,14 @@ async def find_peers(
 
     A known host without a directory is searched for its nodes first. ``login`` has the SSH user, port and use of sudo
     for the peers.
+
+    The result has the new nodes, the visited hosts without a node, and the nodes on the known hosts without a
+    directory.
     """
     use_daemon_threads()
     async with node_hosts((), environment) as hosts:
         search = _PeerSearch(hosts, login, known, seconds)
+        # the nodes on each host that was named without a directory; they replace that host in the list
         located = await search.locate(known)
         nodes: list[NodeDirectory] = []
         for node in known:
@@ -81,7 +85,9 @@ async def find_peers(
             # a firewall may block the client ports, and not SSH
             routes = [(server.host, DEFAULT_ROUTE_PORT) for server in servers]
         for node in nodes:
+            # keep the search from visiting the host of a known node again
             await search.note_known(node)
+        # visit the hosts of the routes, and then those of their routes. The results collect in `search`
         await search.follow(routes)
     peers = sorted(map(_with_retry_delay, search.nodes), key=lambda node: node.place)
     located = {place: tuple(map(_with_retry_delay, host_nodes)) for place, host_nodes in located.items()}
@@ -162,8 +168,10 @@ class _PeerSearch:
         self._visited: set[str] = set()
         self._ssh_addresses: set[str] = set()
         """the addresses at which the hosts have accepted SSH"""
+        # the nats.config and the SSH address of each node, by its place
         self._configs: dict[str, NatsConfig | None] = {}
         self._addresses: dict[str, str | None] = {}
+        # the results: the nodes that were found, and the hosts without a node
         self.nodes: list[NodeDirectory] = []
         self.empty: list[str] = []
 
@@ -266,6 +274,7 @@ class _PeerSearch:
             # the user has not asked for SSH, so all hosts share one timeout, also those that only a peer names
             deadline.at = self._began + self._seconds
         try:
+            # `settle` repeats the search until the remote files that it needs are fetched
             paths = await files.settle(partial(self._node_directories, files), deadline)
         except (UnreachedError, TimeoutError) as error:
             node = replace(host, directory=self._likely_directories[0])

@@ -49,6 +49,7 @@ def _reader(node: NodeDirectory, files: FileSystem, hosts: NodeHosts, *, read_da
         return hosts.instance(node, this_machine) if read_data else None
 
     environment = partial(hosts.server_environment, node, this_machine, files)
+    # the parsers for JWTs and for nats.config
     read_token, read_config = hosts.decoders.for_next_sample(discard_secret)
     return NodeReader(
         node, read_token, read_config, discard_secret, environment, files, find_instance, read_data=read_data
@@ -69,6 +70,7 @@ async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -
         routes = await files.settle(partial(_routes_in_remains, node, files), Deadline.when_stalled(seconds))
         if routes:
             return routes
+        # second source: the peers of the meta group in the store
         node_files = await _reader(node, files, hosts, read_data=True).collect(Deadline.when_stalled(seconds))
         host_name = node.host.host if node.host else socket.gethostname()
         read_peer_names = partial(_stored_peers, node_files, host_name, files)
@@ -76,11 +78,12 @@ async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -
     except (UnreachedError, TimeoutError):
         return []
 
-    # a server name need not be a host name, so keep only the names that resolve to an address
+    # a server name need not be a host name. A name that does not resolve yields only itself, and is dropped
     host_names = [name for name in peer_names if await names_and_addresses(name, seconds) != {name.lower()}]
     if len(host_names) > 1:  # the node itself is one of the peers
         return [(name, DEFAULT_ROUTE_PORT) for name in host_names]
 
+    # third source: the addresses that the running server advertises
     is_running = isinstance(node_files.instance, Seen) and node_files.instance.value.is_running
     if not is_running:
         return []

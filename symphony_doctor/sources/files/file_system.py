@@ -312,9 +312,16 @@ class LocalFiles(FileSystem):
         usable_blocks = status.f_blocks - status.f_bfree + status.f_bavail
         size = usable_blocks * status.f_frsize
         free = status.f_bavail * status.f_frsize
-        share, mount, source = _local_mount(path)
+        path_on_nfs_server, mount_point, mount_source = _local_mount(path)
         return Disk(
-            size, free, share, status.f_files, status.f_favail, mount, device_of(source), _local_inode(path, source)
+            size=size,
+            free=free,
+            share=path_on_nfs_server,
+            files=status.f_files,
+            free_files=status.f_favail,
+            mount=mount_point,
+            device=device_of(mount_source),
+            inode=_local_inode(path, mount_source),
         )
 
     def open_log(self, path: Path) -> OpenLog:

@@ -54,6 +54,7 @@ class FilesAhead(DelegatingFiles):
         accounts = self.files.list_directory(store, MAX_ENTRIES)
         if isinstance(accounts, Missing) or len(accounts.value) < _MIN_ACCOUNTS:
             return
+        # end the reading of an earlier store, and forget what it has delivered
         self._stop_child()
         self._store = f"{store}/"
         self._batch = {}
@@ -76,6 +77,7 @@ class FilesAhead(DelegatingFiles):
         from_child = self._streams_from_child(folder)
         if from_child is None:
             return self.files.read_streams(folder, limit)
+        # the content has the data of each meta.inf by stream name, or None for a file that the child has not read
         digest, content = from_child
 
         def read() -> Iterator[tuple[str, bytes | Missing]]:
@@ -93,6 +95,7 @@ class FilesAhead(DelegatingFiles):
         children: list[subprocess.Popen[bytes]] = []
 
         def work_and_track_children() -> T:
+            # ``read_ahead`` runs in this thread, and adds its child process to this list
             self._thread_state.children = children
             return work()
 
@@ -117,7 +120,8 @@ class FilesAhead(DelegatingFiles):
             return None
         try:
             account, _, _ = folder.removeprefix(self._store).partition("/")
-            # the child sends the accounts in sorted order
+            # the child sends batches of accounts in sorted order. Receive them until the batch can have this account,
+            # or the child has no more
             while self._last_account < account and self._receive():
                 pass
             return self._batch.get(account)

@@ -18,7 +18,7 @@ from symphony_doctor.sources.observation import ServerAnswers
 _ERROR: Final = re.compile(r"(?:nats:|-ERR) '(.{1,200})'\s*")
 """An error of the protocol, as nats-py or the server writes it."""
 
-_PATIENCE: Final = 0.5
+_MAX_WAIT_SECONDS: Final = 0.5
 """Seconds to wait for an error after the greeting. A full server sends it at once."""
 
 _REPORTED: Final = frozenset({Reason.TOO_MANY_CLIENTS, Reason.LOGIN_REFUSED, Reason.IDENTITY_REFUSED})
@@ -39,19 +39,19 @@ def stated_refusal(line: str, address: str) -> Missing | None:
 
 
 async def early_refusal(address: str, deadline: Deadline) -> Missing | None:
-    """Connect without a login, and return the refusal that follows the greeting.
+    """Connect without a login, and return the refusal that follows the greeting; ``None`` if none arrives in time.
 
-    A full server sends its error and closes the connection. A client that has begun its login or its TLS handshake by
-    then may see only a reset.
+    A full server sends its error and closes the connection. A client that has begun its login or its TLS handshake
+    by then may see only a reset.
     """
     host, port = host_port(address) or ("", None)
     if port is None:
         return None
     try:
-        async with asyncio.timeout(min(_PATIENCE, deadline.remaining)):
+        async with asyncio.timeout(min(_MAX_WAIT_SECONDS, deadline.remaining)):
             reader, writer = await open_connection(host, port)
             try:
-                await reader.readline()
+                await reader.readline()  # the greeting (INFO)
                 line = await reader.readline()
             finally:
                 writer.transport.abort()

@@ -55,7 +55,10 @@ class DockerFiles(RemoteFiles):
         self.lost = self.lost or self.without_shell
 
     async def _ask(self, asks: tuple[Query, ...], deadline: Deadline) -> None:
-        """Answer a round of queries through the container's shell. Switch to ``docker cp`` if there is no shell."""
+        """Answer a round of queries through the container's shell. Switch to ``docker cp`` if there is no shell.
+
+        The switch happens at most once, and only if the shell has never answered. Raises ``UnreachedError``.
+        """
         if self._archives is None:
             try:
                 await super()._ask(asks, deadline)
@@ -63,7 +66,9 @@ class DockerFiles(RemoteFiles):
                 has_shell_worked = bool(self.facts.status)
                 if has_shell_worked or error.missing.reason not in {Reason.NO_CONNECTION, Reason.NO_SHELL}:
                     raise
+                # the failure was recorded as final. Clear it, so that other readers wait for the attempt below
                 self.lost = None  # other readers wait for the result
+                # the content of mounts in memory counts as unknown for docker cp
                 tmpfs_mounts = await run_in_thread(partial(self._docker.memory_mounts, self._name), deadline)
                 if tmpfs_mounts is None:
                     # Docker does not know the container, so docker cp cannot work either
@@ -74,6 +79,7 @@ class DockerFiles(RemoteFiles):
                 self._archives = _Archives(self._docker, self._name, tmpfs_mounts)
             else:
                 return
+        # without a shell, the tar archives of docker cp answer the queries
         await run_in_thread(partial(self._archives.answer, self.facts, asks, deadline), deadline)
 
     def _failure(self, status: Status, where: str, expected: str) -> Missing:
@@ -104,11 +110,15 @@ class _Archives:
         """Add the answers to some queries to ``facts``, as the remote script would.
 
         Disks, processes, owners, trees and change times need a shell, so they are recorded as unknown.
+
+        The verb of a query is one letter: L lists a directory, G reads the ends of logs, and D, V, O, Y and M ask for
+        the five kinds above, in that order. Any other asks for the status or the content of a path.
         """
         self._deadline = deadline
         # listings come first, because one copy of a directory answers all queries below it
         for query in sorted(asks, key=lambda query: (query.verb != "L", query.path)):
             if query.verb == "G":  # the ends of logs
+                # the number of bytes that all these logs share
                 budget = query.budget
                 for path in query.paths:
                     facts.logs[path] = self._log_end(path, budget)
@@ -144,6 +154,8 @@ class _Archives:
             is_link = real != posixpath.join(self._real_path(parent), name)
             status = Status(_kind(entry), link=is_link)
             size = entry.size if entry is not None else None
+            # the kind "d" is a directory, and "f" a regular file. `_names` caches the listings, and `_contents` small
+            # files
             if wants_listing and status.kind == "d" and real not in self._names:
                 self._list_recursively(real)
             if wants_content and entry is not None and status.kind == "f" and entry.size <= FILE_LIMIT:
@@ -197,16 +209,19 @@ class _Archives:
 
     def _entry(self, path: str) -> tarfile.TarInfo | None:
         """Return the tar header of a path without links; ``None`` if it does not exist. Raises ``_CopyError``."""
+        # the content of paths such as /proc, /sys and /dev counts as unknown
         if any(map(PurePosixPath(path).is_relative_to, self._hidden)):
             raise _CopyError
         if path in self._entries:
             return self._entries[path]
         parent = posixpath.dirname(path)
-        is_parent_listed = parent in self._names
+        is_parent_listed = parent in self._names  # these are the complete listings, by directory
         is_parent_no_directory = parent in self._entries and _kind(self._entries[parent]) != "d"
         if is_parent_listed or is_parent_no_directory:
+            # a listed directory has all its entries in the cache, and a file has none, so the path does not exist
             self._entries[path] = None
         else:
+            # `docker cp` sends a tar archive, whose first header is that of the path
             with self._copy(path) as archive:
                 self._entries[path] = archive.next() if archive is not None else None
         return self._entries[path]
@@ -219,12 +234,15 @@ class _Archives:
         listings: dict[str, list[tuple[str, str]]] = {}
         with self._copy(directory, is_whole=True) as archive:
             while archive is not None and (entry := archive.next()) is not None:
+                # give up if the archive grows beyond the limit in bytes
                 if entry.offset_data + entry.size > LIMIT:
                     raise _CopyError
+                # the names in the archive begin with the name of the directory itself
                 path = posixpath.normpath(posixpath.join(posixpath.dirname(directory), entry.name))
                 self._entries[path] = entry
                 parent, name = posixpath.split(path)
                 if parent in listings:
+                    # a kind is one letter, such as "l" for a symbolic link and "d" for a directory
                     kind = "l" if entry.issym() else _kind(entry)
                     listings[parent].append((name, kind))
                 if entry.isdir():

@@ -44,13 +44,16 @@ class Tunnel:
 
         Raises the ``OSError`` that a program there would get, or ``NotForwardedError`` if nothing was tried.
         """
+        # the ssh process that holds the login
         master = await self._ready_master()
         self._release_closed_connections()
         try:
             forwarded = await request_forwarding(master.control_path, host, port)
         except OSError:
+            # the control socket of that process does not respond
             raise self._lost() from None
         if forwarded is None:
+            # the SSH server could not connect, and the log of ssh has the reason
             raise master.error_for(host, port)
         self._connections.append(forwarded)
         return forwarded.data
@@ -70,8 +73,11 @@ class Tunnel:
 
         A master that has worked and then ended is replaced. One whose login has failed is not. Raises
         ``NotForwardedError``.
+
+        A control master is the ssh process that holds the login to the host, and through which ports are forwarded.
         """
         if self._master is not None and self._master.has_logged_in and not self._master.is_running:
+            # this forgets the master, so that a new one is started below
             self.close()
         if self._master is None:
             shared = shared_master(self.host, self._environment)

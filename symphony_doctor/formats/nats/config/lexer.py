@@ -77,10 +77,12 @@ class Source(Cursor):
         if character == "/":
             self.fail("a key")
         yield from self._read_key_and_value(levels, in_map=False)
+        # a value that opens a map or an array pushes a level, and later calls read its content
         has_opened_block = levels[-1] not in {"top", "braces"}
         if not has_opened_block and self.peek():
             self._finish_top_value(levels)
         elif levels[-1] == "braces":
+            # the file ends after the value, inside the enclosing braces
             self.fail("a closing brace '}'")
         return True
 
@@ -113,7 +115,11 @@ class Source(Cursor):
         self.offset = match.end() if match else self.offset
 
     def _close_outer_braces(self, levels: list[str]) -> None:
-        """Consume the closing braces, possibly nested, of a file that is enclosed in braces."""
+        """Consume the closing braces, possibly nested, of a file that is enclosed in braces.
+
+        The offset is at the first of them. ``levels`` is the stack of open blocks, with "braces" for each enclosing
+        pair. Each round closes one pair, until none is open or more settings can follow.
+        """
         while True:
             levels.pop()
             self.offset += 1
@@ -177,6 +183,7 @@ class Source(Cursor):
         if character in {",", "/"}:
             self.fail("a value")
         yield from self._read_value(levels)
+        # a scalar is complete at once, so the separator after it is consumed here
         if self._is_value_complete:
             self._finish_item("array")
 
@@ -251,7 +258,11 @@ class Source(Cursor):
         return self.token("INCLUDE", single_quoted or double_quoted or bare or "", start)
 
     def _read_value(self, levels: list[str]) -> Iterator[Token]:
-        """Yield the token of a scalar, or the token that opens a map or an array. The first character decides."""
+        """Yield the token of a scalar, or the token that opens a map or an array. The first character decides.
+
+        An opening bracket also pushes a level on ``levels``, the stack of open blocks. The value then stays incomplete
+        until later calls have read its content.
+        """
         start = self.offset
         character = self.peek()
         self._is_value_complete = character not in {"[", "{"}
