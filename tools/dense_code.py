@@ -17,6 +17,8 @@ PRODUCT = ("symphony_doctor", "checks")
 SOURCES = (*PRODUCT, "tests", "tools", "benchmarks")
 
 _VAGUE_NAMES = frozenset({"at", "each", "it", "one"})
+_RELEASED_NAME = "# a released name"
+"""The comment on a parameter of the API, which must keep its name."""
 _BOOLEAN_NAME = re.compile(r"_?(is|has|are|was|can)_\w+|bool|any|all|isinstance")
 _COMPREHENSION = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
 
@@ -25,6 +27,7 @@ def violations(source: str, *, is_strict: bool) -> Iterator[tuple[int, str]]:
     """Yield the line number and the broken rule for each compressed statement of a module."""
     tree = ast.parse(source)
     fields = set(_fields(tree))
+    released_lines = {number for number, line in enumerate(source.splitlines(), 1) if line.endswith(_RELEASED_NAME)}
     for node in ast.walk(tree):
         if _multiplies_by_boolean(node):
             yield node.lineno, "multiplication by a boolean"
@@ -32,7 +35,7 @@ def violations(source: str, *, is_strict: bool) -> Iterator[tuple[int, str]]:
             yield node.lineno, "several assignments in one statement"
         if not is_strict:
             continue
-        if _bound_name(node) in _VAGUE_NAMES and node not in fields:
+        if _bound_name(node) in _VAGUE_NAMES and node not in fields and node.lineno not in released_lines:
             yield node.lineno, "vague name"
         if _is_nested_comprehension(node):
             yield node.lineno, "nested comprehension"

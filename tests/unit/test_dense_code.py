@@ -17,6 +17,7 @@ def rules(source, *, is_strict):
         ("a, b = x, y", "a, b = b, a", True),
         ("[each.name for each in nodes]", "[node.name for node in nodes]", False),
         ("at = 1", "class Entry:\n    at: float", False),
+        ("def since(at): pass", "def since(at):  # a released name\n    pass", False),
         ("[x for row in rows for x in row]", "[row for row in rows if row]", False),
         ("a if b else c if d else e", "a if b else c", False),
         ("for x in rows if wanted else (): pass", "for x in rows: pass", False),
