@@ -29,11 +29,7 @@ def restore_from_backup(cluster: Cluster, streams: Iterable[StreamKey], *, repla
     plan and asks for confirmation.
     """
     keys = sorted(set(streams))
-    backups: dict[StreamKey, StreamBackup] = {}
-    for key in keys:
-        backup = _newest_backup(cluster, key)
-        if backup is not None:
-            backups[key] = backup
+    backups = _newest_backups(cluster, keys)
 
     # without any known backup, the commands have a placeholder for the directory
     to_restore = list(backups) if backups else keys
@@ -47,15 +43,38 @@ def restore_from_backup(cluster: Cluster, streams: Iterable[StreamKey], *, repla
         title = f"Restore {_list_names(keys)} from {source}, if you have one, with its directory as {_ANY_DIRECTORY}"
         return Remedy(title, tuple(commands), risk)
 
-    backup_times = {backup.started_at for backup in backups.values()}
-    is_one_backup = len(backup_times) == 1
-    source = f"the backup of {time_words(*backup_times)}" if is_one_backup else "the newest backups that have them"
-    follow_ups: tuple[str, ...] = ()
-    unsaved = [key for key in keys if key not in backups]
-    if unsaved:
-        is_or_are = verb(len(unsaved), "is", "are")
-        follow_ups = (f"Look for another copy: {_list_names(unsaved)} {is_or_are} not in the backups",)
+    source = _describe_backups(backups.values())
+    follow_ups = _advice_for_streams_without_backup(keys, backups)
     return Remedy(f"Restore {_list_names(backups)} from {source}", tuple(commands), risk, follow_ups=follow_ups)
+
+
+def _newest_backups(cluster: Cluster, keys: list[StreamKey]) -> dict[StreamKey, StreamBackup]:
+    """Return the newest backup of each stream. A stream that no backup contains is omitted."""
+    backups = {}
+    for key in keys:
+        backup = _newest_backup(cluster, key)
+        if backup is not None:
+            backups[key] = backup
+    return backups
+
+
+def _describe_backups(backups: Iterable[StreamBackup]) -> str:
+    """Name the source of a restore for a title: by its time if all streams come from the same backup."""
+    backup_times = {backup.started_at for backup in backups}
+    if len(backup_times) == 1:
+        return f"the backup of {time_words(*backup_times)}"
+    return "the newest backups that have them"
+
+
+def _advice_for_streams_without_backup(
+    keys: list[StreamKey], backups: dict[StreamKey, StreamBackup]
+) -> tuple[str, ...]:
+    """Return the follow-up that names the streams which no backup contains, or nothing if all have a backup."""
+    unsaved = [key for key in keys if key not in backups]
+    if not unsaved:
+        return ()
+    is_or_are = verb(len(unsaved), "is", "are")
+    return (f"Look for another copy: {_list_names(unsaved)} {is_or_are} not in the backups",)
 
 
 def _list_names(streams: Iterable[StreamKey]) -> str:

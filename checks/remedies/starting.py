@@ -58,59 +58,78 @@ _CONFIGURATION = "nats.config"
 
 
 def bring_up(cluster: Cluster, nodes: Iterable[str]) -> tuple[Remedy, ...]:
-    """Return at most one remedy that gets some nodes running again. If it resumes hung servers, add their restart.
+    """Return the remedy that gets the named nodes running again, or nothing if a start cannot help.
 
-    It skips a node that needs another repair before it can start. It only waits for a server that still loads its
-    streams, and for pods that Kubernetes has yet to create.
-
-    A node is torn if its store lacks files of some streams. Such nodes are skipped while an intact one can start. If
-    only torn nodes remain, the first that can be rebuilt from its peers gets that remedy; if none can, they are
-    started.
+    If that remedy resumes hung servers, a second one restarts them as a fallback. Pods that Kubernetes has yet to
+    create only need a wait.
     """
     down = [node for node in map(cluster.node, nodes) if node is not None]
-    scaled_down_names = {pod.node for pod in dropped_pods(cluster)}
-    if down and scaled_down_names.issuperset(node.name for node in down):
-        return ()  # Kubernetes will not create a pod beyond spec.replicas; K8010 has the remedy
+    if _are_all_scaled_away(cluster, down):
+        return ()  # the check of the StatefulSet's size (K8010) has the remedy
     if down and all(map(has_no_pod, down)):
         return (Remedy(f"Wait until Kubernetes has created {listing(node.name for node in down)}", (WAIT_UP,)),)
-    down = [node for node in down if not has_no_pod(node)]
+    return _start_or_rebuild(cluster, [node for node in down if not has_no_pod(node)])
+
+
+def _are_all_scaled_away(cluster: Cluster, nodes: list[Node]) -> bool:
+    """Tell whether all ``nodes`` are pods beyond spec.replicas, which Kubernetes will not create. False if empty."""
+    scaled_down_names = {pod.node for pod in dropped_pods(cluster)}
+    return bool(nodes) and scaled_down_names.issuperset(node.name for node in nodes)
+
+
+def _start_or_rebuild(cluster: Cluster, down: list[Node]) -> tuple[Remedy, ...]:
+    """Return one combined remedy that starts the nodes which can start, and waits for those that still load streams.
+
+    A node is torn if its store lacks files of some streams. While an intact node can start, the torn ones stay down.
+    If all are torn, rebuild one from its peers instead. Torn nodes are started only if none can be rebuilt.
+    """
     loading_names = [node.name for node in down if node.loading]
     startable = _startable_nodes(cluster, [node for node in down if node.name not in loading_names])
-
-    damages = StoreDamages(cluster)
-    torn = [node for node in startable if damages.of(node).streams]
-    can_intact_node_start = len(torn) < len(startable)
-    if can_intact_node_start:
-        startable = [node for node in startable if node not in torn]
-    else:
-        for node in torn:
-            remedy = rebuild(cluster, node)
-            if remedy is not None:
-                return (remedy,)
-    remedies = list(_start_remedies(cluster, startable))
+    intact = _nodes_with_intact_store(cluster, startable)
+    if not intact:
+        rebuild_remedy = _first_possible_rebuild(cluster, startable)
+        if rebuild_remedy is not None:
+            return (rebuild_remedy,)
+    remedies = list(_start_remedies(cluster, intact or startable))
     if loading_names:
         remedies.append(wait_until_loaded(loading_names))
     return _with_restart_as_fallback(together(*remedies))
 
 
+def _nodes_with_intact_store(cluster: Cluster, nodes: list[Node]) -> list[Node]:
+    """Return the ``nodes`` whose store lacks no file of any stream."""
+    damages = StoreDamages(cluster)
+    return [node for node in nodes if not damages.of(node).streams]
+
+
+def _first_possible_rebuild(cluster: Cluster, nodes: list[Node]) -> Remedy | None:
+    """Return the rebuild of the first node whose store its peers can refill, or ``None`` if there is no such node."""
+    for node in nodes:
+        remedy = rebuild(cluster, node)
+        if remedy is not None:
+            return remedy
+    return None
+
+
 def _startable_nodes(cluster: Cluster, nodes: list[Node]) -> list[Node]:
-    """Return those ``nodes`` whose configuration, unit, file permissions and store allow a start.
+    """Return those ``nodes`` that can start without an earlier repair.
 
     A node without a usable symphony.config would only show the setup wizard, so it counts only if no other node does.
     """
-    startable = []
-    for node in nodes:
-        needs_repair_first = (
-            cannot_start(node)
-            or denied_data(node)
-            or unit_obstacle(cluster, node)
-            or refused_system_account(node)
-            or store_sharers(node, cluster.nodes)
-        )
-        if not needs_repair_first:
-            startable.append(node)
+    startable = [node for node in nodes if not _needs_repair_before_start(cluster, node)]
     configured = [node for node in startable if not is_unusable(node.symphony_config)]
     return configured or startable
+
+
+def _needs_repair_before_start(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node's configuration, file permissions, unit or store must be repaired before it can start."""
+    return bool(
+        cannot_start(node)
+        or denied_data(node)
+        or unit_obstacle(cluster, node)
+        or refused_system_account(node)
+        or store_sharers(node, cluster.nodes)
+    )
 
 
 def _with_restart_as_fallback(remedies: tuple[Remedy, ...]) -> tuple[Remedy, ...]:
@@ -127,34 +146,50 @@ def _with_restart_as_fallback(remedies: tuple[Remedy, ...]) -> tuple[Remedy, ...
 def _start_remedies(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
     """Yield the remedies that start stopped nodes, restart hung ones, and repair those with a fatal line in the log.
 
-    If several have a damaged snapshot of the meta group while only a minority runs, they first get the state of a
-    running node.
+    If several nodes have a damaged snapshot of the meta group and there is no quorum, no server sends them a new
+    snapshot. They first get a copy of the state of a running node.
     """
     fatal_lines = _fatal_lines(nodes)
     failed = [node for node in nodes if node.name in fatal_lines]
     with_damaged_meta = [node for node in failed if fatal_lines[node.name].reason is FatalReason.SNAPSHOT]
-    running = [node for node in cluster.nodes if node.is_up and isinstance(node.system_account, Seen)]
-    only_minority_runs = 0 < len(running) < cluster.majority
-    if only_minority_runs and len(with_damaged_meta) > 1:
-        # without a quorum, no server sends them the state of the meta group
-        yield copy_meta_state(running[0], with_damaged_meta)
+    source = _running_node_without_quorum(cluster)
+    if source is not None and len(with_damaged_meta) > 1:
+        yield copy_meta_state(source, with_damaged_meta)
         failed = [node for node in failed if node not in with_damaged_meta]
 
     # plain starts and restarts come before the manual repairs, because they may restore the quorum
-    without_fatal_line = [node for node in nodes if node.name not in fatal_lines]
-    hung = [node.name for node in without_fatal_line if hangs(node)]
-    without_server = [node.name for node in without_fatal_line if runs_without_server(node) and node.name not in hung]
-    # an empty node votes for any peer, so those with data start first
-    in_start_order = [node.name for node in sorted(without_fatal_line, key=has_lost_store)]
-    stopped = [name for name in in_start_order if name not in {*hung, *without_server}]
+    yield from _starts_and_restarts(cluster, [node for node in nodes if node.name not in fatal_lines])
+    for node in failed:
+        yield start_after_repair(node, fatal_lines[node.name])
+
+
+def _running_node_without_quorum(cluster: Cluster) -> Node | None:
+    """Return the first running node with a known system account. ``None`` if no such node runs, or a majority does."""
+    running = [node for node in cluster.nodes if node.is_up and isinstance(node.system_account, Seen)]
+    only_minority_runs = 0 < len(running) < cluster.majority
+    return running[0] if only_minority_runs else None
+
+
+def _starts_and_restarts(cluster: Cluster, nodes: list[Node]) -> Iterator[Remedy]:
+    """Yield up to three remedies: start the stopped ``nodes``, restart those without NATS, and revive the hung ones."""
+    hung = [node for node in nodes if hangs(node)]
+    stopped = []
+    without_server = []
+    # a node with an empty store votes for any peer in an election, so the nodes with data start first
+    for node in sorted(nodes, key=has_lost_store):
+        if hangs(node):
+            continue
+        if runs_without_server(node):
+            without_server.append(node.name)
+        else:
+            stopped.append(node.name)
+
     if stopped:
         yield start(stopped)
     if without_server:
-        yield restart(sorted(without_server, key=in_start_order.index), "Symphony runs, but has not started NATS")
+        yield restart(without_server, "Symphony runs, but has not started NATS")
     if hung:
-        yield _revive(cluster, [node for node in without_fatal_line if node.name in hung])
-    for node in failed:
-        yield start_after_repair(node, fatal_lines[node.name])
+        yield _revive(cluster, hung)
 
 
 def _revive(cluster: Cluster, hung: list[Node]) -> Remedy:

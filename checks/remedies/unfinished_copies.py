@@ -23,11 +23,8 @@ def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str])
     """
     names = [node.name for node in nodes]
     if sources:
-        replicated = set(stored_replicated_streams(cluster.nodes))
-        source = max(sources, key=lambda name: len(held_by(cluster, name) & replicated))
-        # the interrupted repair has also stopped the nodes whose copy is complete
-        stopped = [node.name for node in cluster.nodes if node.is_down and node.name in sources and node.name != source]
-        yield copy_storage(cluster, source, names, also_start=stopped)
+        source = _node_with_most_streams(cluster, sources)
+        yield copy_storage(cluster, source, names, also_start=_other_stopped_sources(cluster, sources, source))
     else:
         yield Remedy(
             f"Copy the storage of a stopped node with the data to {listing(names)}",
@@ -38,6 +35,17 @@ def finish_copy(cluster: Cluster, nodes: Sequence[Node], sources: Sequence[str])
         # only a person knows whether the copy is complete, so this is a plain command, which `fix` does not execute
         removals = tuple(replace(remove_file(marker_of(node)), node=node.name) for node in nodes)
         yield Remedy("Remove the marker", removals, Risk.DESTRUCTIVE, condition="you have completed the copy by hand")
+
+
+def _node_with_most_streams(cluster: Cluster, names: Sequence[str]) -> str:
+    """Return the node of ``names`` that stores the most replicated streams. In a tie, the first one wins."""
+    replicated = set(stored_replicated_streams(cluster.nodes))
+    return max(names, key=lambda name: len(held_by(cluster, name) & replicated))
+
+
+def _other_stopped_sources(cluster: Cluster, sources: Sequence[str], chosen: str) -> list[str]:
+    """Return the ``sources`` besides ``chosen`` that are down. The interrupted repair has stopped them too."""
+    return [node.name for node in cluster.nodes if node.is_down and node.name in sources and node.name != chosen]
 
 
 def release(node: Node) -> Remedy:

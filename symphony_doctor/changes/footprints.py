@@ -47,19 +47,28 @@ def server_resources_in(cluster: Cluster, shell: NodeShell) -> ServerResources:
     resources = _configured_resources(shell, node)
     resources = resources.without(_configured_resources(shell, other) for other in nodes_on_same_host)
 
-    # systemd cannot stop a server that was started by hand, so note its PID.
-    # Any other service command is the operator's own way to stop this server.
-    is_stopped_by_unit = shell.service_command("stop").removeprefix("sudo ") == f"systemctl stop {found_unit(node)}"
-    if is_stopped_by_unit:
+    if _is_stopped_through_systemd(shell, node):
+        # systemd cannot stop a server that somebody started by hand, so such a server is recognised by its PID
         resources = replace(resources, outside_process=outside_process(node))
-
-    # the ports of a separate network namespace are not those of the host
-    has_own_network = isinstance(node.instance, Seen) and node.instance.value.has_own_network
-    # a node can be down just because another program has its port
-    may_have_lost_port = node.is_down and not hangs(node)
-    if has_own_network or may_have_lost_port:
+    if _may_others_use_ports(node):
         return replace(resources, ports=frozenset())
     return resources
+
+
+def _is_stopped_through_systemd(shell: NodeShell, node: Node) -> bool:
+    """Tell whether the doctor stops a node with ``systemctl stop``, and not with a command of the operator's own."""
+    return shell.service_command("stop").removeprefix("sudo ") == f"systemctl stop {found_unit(node)}"
+
+
+def _may_others_use_ports(node: Node) -> bool:
+    """Tell whether another program may listen on a node's port numbers on the host.
+
+    That is possible if the server has its own network namespace, whose ports are not those of the host. It is also
+    possible if the node is down, because a port that is in use may be the very reason why it could not start.
+    """
+    has_own_network = isinstance(node.instance, Seen) and node.instance.value.has_own_network
+    may_have_lost_port = node.is_down and not hangs(node)
+    return has_own_network or may_have_lost_port
 
 
 def _configured_resources(shell: NodeShell, node: Node) -> ServerResources:

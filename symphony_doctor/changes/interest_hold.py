@@ -104,15 +104,20 @@ class InterestProtection(Struct, frozen=True):
         if changeable:
             self.dialogue.tell(f"Hold {plural(len(changeable), 'interest stream')} at limits retention meanwhile ...")
             protected = await self._change_each(changeable, evacuation.hold_stream)
-        # an empty server that replays the meta log begins with the former retention, unless a snapshot has the new one
+        # An empty server replays the meta log from its beginning, so it would create the stream with interest
+        # retention. The switch protects the stream only once it is part of a snapshot of the meta group.
         if protected and not await self._put_into_snapshot():
             protected = []
+        self._warn_of_unprotected(streams, protected)
+        return changeable
+
+    def _warn_of_unprotected(self, streams: list[Stream], protected: list[Stream]) -> None:
+        """Warn that new replicas can lack messages of those ``streams`` that are not ``protected``."""
         if unprotected := [stream.name for stream in streams if stream not in protected]:
             self.dialogue.warn(
                 f"New replicas can lack messages of these interest streams: {first_few(unprotected, 3)}. "
                 f"Check with {doctor_command('run')} before you restart another node"
             )
-        return changeable
 
     def _can_change(self, stream: Stream) -> bool:
         """Tell whether the doctor can log in to both the account of a stream and the system account."""
@@ -161,16 +166,13 @@ class InterestProtection(Struct, frozen=True):
             async for _ in poll(seconds, every=0.5):
                 replicas_by_stream = await _read_replicas(servers, {stream.account for stream in streams})
                 with_consumers = []
-                is_complete = True
+                lacks_replicas = False
                 for stream in streams:
                     replicas = replicas_by_stream.get((stream.account, stream.name), [])
-                    peers_staying_down = _follower_ids(stream) - expected_peers
-                    if len(replicas) < stream.config.num_replicas - len(peers_staying_down):
-                        is_complete = False
+                    lacks_replicas |= len(replicas) < _expected_replica_count(stream, expected_peers)
                     if _have_consumers(replicas):
                         with_consumers.append(stream)
-                    else:
-                        is_complete = False
+                is_complete = not lacks_replicas and len(with_consumers) == len(streams)
                 if is_complete or await self.has_failed():
                     break
         return with_consumers
@@ -204,6 +206,12 @@ def _follower_ids(stream: Stream) -> set[str]:
     """Return the ids of the peers that follow the leader of a stream."""
     replicas = stream.state.replicas if stream.state else ()
     return {replica.peer or peer_id(replica.name) for replica in replicas}
+
+
+def _expected_replica_count(stream: Stream, expected_peers: set[str]) -> int:
+    """Return how many replicas a stream will have once the ``expected_peers`` run. Its other followers stay down."""
+    peers_staying_down = _follower_ids(stream) - expected_peers
+    return stream.config.num_replicas - len(peers_staying_down)
 
 
 async def _read_replicas(servers: ledger.Servers, accounts: Collection[str]) -> dict[tuple[str, str], list[StreamInfo]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -60,11 +60,18 @@ async def compare_point(
 
     if lost_streams:
         deletion_times = await _deletions_by_clients(shell, store, node)
-        for key, deleted_at in deletion_times.items():
-            # a deletion before the last change of the files concerns an earlier stream of that name
-            if key in lost_streams and key in assigned and deleted_at >= streams_in_point[key].changed_at:
-                lost_streams.remove(key)
+        lost_streams -= _deleted_on_purpose(lost_streams.intersection(assigned), deletion_times, streams_in_point)
     return tuple(KeptStream(key.account, key.name, is_lost=key in lost_streams) for key in sorted(streams_in_point))
+
+
+def _deleted_on_purpose(
+    streams: set[StreamKey], deletion_times: Mapping[StreamKey, float], saved_files: Mapping[StreamKey, StreamFiles]
+) -> set[StreamKey]:
+    """Return those ``streams`` that a client deleted after the last change of their files in a restore point.
+
+    If the files changed after the deletion, the client deleted an earlier stream that had the same name.
+    """
+    return {key for key in streams if key in deletion_times and deletion_times[key] >= saved_files[key].changed_at}
 
 
 class _StreamInPoint(Struct, frozen=True):
@@ -89,35 +96,55 @@ class _StreamInPoint(Struct, frozen=True):
         """Tell whether there is evidence that the start of the node has lost no data of this stream.
 
         ``files_now`` are the stream's files in ``present_folder``, in the live store. ``served_consumers`` has the
-        account, stream and name of each consumer that a server reports. A stream that the meta group did not know
-        before the start (not ``was_assigned``) must still have its directory, and must not be smaller.
+        account, stream and name of each consumer that a server reports. ``was_assigned`` means that the meta group
+        knew the stream before the start. Only then can there be a harmless reason for missing data.
         """
-        # a directory without its marker file was deleted, even if the server has created it again
-        has_marker = self.marker_name in files_now.marker_files
-        deleted_consumers = {
+        if not self._has_same_directories(files_now):
+            is_whole = was_assigned and await self._is_refilled_by_peers(files_now, cluster, served_consumers)
+        elif files_now.extent < self.files.extent:
+            is_whole = was_assigned and await self._has_shrunk_harmlessly(present_folder, cluster)
+        else:
+            is_whole = was_assigned or await self.is_on_all_replicas(cluster)
+
+        if is_whole and self.marker_name in files_now.marker_files:
+            # the tests above look only at the end of the stream, so they miss messages lost from a damaged block
+            return not await self.was_cut_at_damage(present_folder, files_now)
+        return is_whole
+
+    def _has_same_directories(self, files_now: StreamFiles) -> bool:
+        """Tell whether the directories of the stream and of its persistent consumers were never deleted.
+
+        The restore point put a marker file into each. If the server creates a directory again, the marker is missing.
+        """
+        return self.marker_name in files_now.marker_files and not self._deleted_consumers(files_now)
+
+    def _deleted_consumers(self, files_now: StreamFiles) -> set[str]:
+        """Return the persistent consumers whose directory has lost its marker file, and so was deleted."""
+        return {
             name
             for name in self.files.persistent_consumers
             if f"obs/{name}/{self.marker_name}" not in files_now.marker_files
         }
-        is_same_directory = has_marker and not deleted_consumers
 
-        if is_same_directory and files_now.extent >= self.files.extent:
-            is_whole = was_assigned or await self.is_on_all_replicas(cluster)
-        elif not was_assigned:
-            is_whole = False
-        elif is_same_directory and await self.has_only_shrunk(present_folder, cluster):
-            is_whole = True
-        else:
-            # a client can purge a stream, and a server can delete its replica in order to copy it again
-            are_served = all((self.key.account, self.key.name, name) in served_consumers for name in deleted_consumers)
-            can_refill_consumers = are_served and deleted_consumers <= self.files.replicated_consumers
-            is_explained = is_same_directory or (can_refill_consumers and await self.is_replicated())
-            is_whole = is_explained and await self.is_served(cluster)
+    async def _has_shrunk_harmlessly(self, present_folder: str, cluster: Cluster) -> bool:
+        """Tell whether a smaller stream has lost nothing: its files show expiry or compaction, or it is still served.
 
-        if is_whole and has_marker:
-            # the tests above see only the end of the stream
-            return not await self.was_cut_at_damage(present_folder, files_now)
-        return is_whole
+        A stream that the cluster still serves from the same directory can be smaller because a client has purged it.
+        """
+        return await self.has_only_shrunk(present_folder, cluster) or await self.is_served(cluster)
+
+    async def _is_refilled_by_peers(
+        self, files_now: StreamFiles, cluster: Cluster, served_consumers: Collection[tuple[str, str, str]]
+    ) -> bool:
+        """Tell whether the peers can restore the directories of this stream that the server has deleted.
+
+        A server can delete its replica in order to copy it again. That loses nothing if the stream and each deleted
+        consumer are replicated, and the cluster still serves them.
+        """
+        deleted_consumers = self._deleted_consumers(files_now)
+        are_served = all((self.key.account, self.key.name, name) in served_consumers for name in deleted_consumers)
+        can_refill_consumers = are_served and deleted_consumers <= self.files.replicated_consumers
+        return can_refill_consumers and await self.is_replicated() and await self.is_served(cluster)
 
     async def is_replicated(self) -> bool:
         """Tell whether the stream's meta.inf shows that it has several replicas."""
@@ -125,23 +152,30 @@ class _StreamInPoint(Struct, frozen=True):
         return b'"num_replicas":' in config and b'"num_replicas":1' not in config
 
     async def has_only_shrunk(self, present_folder: str, cluster: Cluster) -> bool:
-        """Tell whether the files alone explain why the stream in ``present_folder`` is smaller than this copy.
+        """Tell whether the files show a harmless reason why the stream is smaller now than in the restore point.
 
-        They do if even the copy's last message has expired, or if that message is still there, as after a compaction.
+        Look at the last message in the restore point. If it has expired, so have all older ones. If it is still in
+        the live store at ``present_folder``, the server has only compacted its files.
         """
         last = await last_message(self.shell, self.folder, self.files)
         if last is None or not last.sequence:
-            return False  # the copy is unreadable, or has no message to look for
-        config = await self.shell.read(f"{self.folder}/meta.inf") or b""
-        # a message with a TTL of its own can outlive the limit
-        max_age_match = None if b'"allow_msg_ttl":true' in config else _MAX_AGE.search(config)
-        if max_age_match:
-            max_age_seconds = int(max_age_match[1]) / _NANOSECONDS
-            if last.at + max_age_seconds < cluster.observed_at:
-                return True
+            return False  # the restore point is unreadable, or has no message to look for
+        if await self._has_expired(last.at, cluster.observed_at):
+            return True
         last_block = self.files.blocks[-1]
         present_content = await self.shell.read(f"{present_folder}/{last_block}") or b""
         return raft_state.is_readable(present_content) and last in raft_state.records(present_content)
+
+    async def _has_expired(self, stored_at: float, now: float) -> bool:
+        """Tell whether a message that was stored at ``stored_at`` is certain to have passed the stream's max_age."""
+        config = await self.shell.read(f"{self.folder}/meta.inf") or b""
+        if b'"allow_msg_ttl":true' in config:
+            return False  # a message with a TTL of its own can outlive max_age
+        max_age_match = _MAX_AGE.search(config)
+        if not max_age_match:
+            return False
+        max_age_seconds = int(max_age_match[1]) / _NANOSECONDS
+        return stored_at + max_age_seconds < now
 
     async def was_cut_at_damage(self, present_folder: str, files_now: StreamFiles) -> bool:
         """Tell whether the server has cut an earlier block at a damaged record, with all the messages that follow.
@@ -189,27 +223,33 @@ class _StreamInPoint(Struct, frozen=True):
         return state.created_at <= last.at and state.last_sequence >= last.sequence and not began_again
 
     async def is_on_all_replicas(self, cluster: Cluster) -> bool:
-        """Tell whether no replica of a formerly unassigned stream can be shorter than the restore point's copy.
+        """Tell whether every replica has the last message of the restore point, for a stream that was unassigned.
 
-        A client that creates such a stream before the orphan cleanup gets the old directories as replicas. Their new
-        Raft group takes them for equal, so a shorter one can lead.
+        A client can create a stream of this name before the orphan cleanup deletes the old directories. The servers
+        then reuse those directories as replicas. The new Raft group assumes that they are equal, so a replica with
+        fewer messages can become the leader.
         """
         stream = cluster.stream(self.key.account, self.key.name)
         if stream is None or not (stream.listed_by or stream.assigned):
             return True  # no client has created it
         if stream.config.num_replicas == 1:
             return True
-        stream_key = (self.key.account, self.key.name)
-        last_sequences: list[int] = []
-        for node in cluster.nodes:
-            replicas = (state for state in reported_streams(node) if (state.account, state.config.name) == stream_key)
-            last_sequences.extend(replica.last_sequence for replica in replicas)
+        last_sequences = self._reported_last_sequences(cluster)
         if len(last_sequences) < stream.config.num_replicas:
             return False  # a replica that was not reported can be shorter
         last = await last_message(self.shell, self.folder, self.files)
         # if the copy cannot be read, all replicas must at least end at the same sequence
         required_sequence = max(last_sequences) if last is None else last.sequence
         return min(last_sequences) >= required_sequence
+
+    def _reported_last_sequences(self, cluster: Cluster) -> list[int]:
+        """Return the last sequence of each replica of this stream that a server reports."""
+        stream_key = (self.key.account, self.key.name)
+        last_sequences: list[int] = []
+        for node in cluster.nodes:
+            replicas = (state for state in reported_streams(node) if (state.account, state.config.name) == stream_key)
+            last_sequences.extend(replica.last_sequence for replica in replicas)
+        return last_sequences
 
 
 async def last_message(shell: NodeShell, folder: str, files: StreamFiles) -> raft_state.Record | None:

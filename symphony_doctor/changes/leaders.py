@@ -98,9 +98,8 @@ def _other_running_servers(cluster: Cluster, node: Node) -> set[str]:
 def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> Iterator[Lead]:
     """Yield the streams, the consumers and the meta group that a node leads, each with its possible successors.
 
-    A successor is a follower that is in sync, or for a consumer one that responds. ``running_servers`` are the names
-    of
-    the other servers that are up.
+    A successor is a follower that is in sync. For a consumer, any follower that responds will do.
+    ``running_servers`` are the names of the other servers that are up.
     """
     server = node.peer_name
     yield from _streams_led_by(cluster, server, running_servers)
@@ -199,6 +198,18 @@ async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Le
     """
     leads_by_account = by_key((lead.account, lead) for lead in leads)
     batches = [batch for account, batch in leads_by_account.items() if keys.repair_access.can_log_in(account, cluster)]
+    moved = await _move_batches(keys, cluster, batches)
+
+    total = sum(len(batch) for batch in leads_by_account.values())
+    attempted = sum(len(batch) for batch in batches)
+    return Moved(moved=moved, without_access=total - attempted, failed=attempted - moved)
+
+
+async def _move_batches(keys: TemporaryKeys, cluster: Cluster, batches: list[list[Lead]]) -> int:
+    """Move the leaders of several accounts at once, and the meta leader afterwards. Return how many have moved.
+
+    Each batch has the leaders of one account.
+    """
     stream_batches = [batch for batch in batches if not _ends_with_meta_group(batch)]
     meta_batches = [batch for batch in batches if _ends_with_meta_group(batch)]
     leader_counts = Counter(stream.state.leader for stream in cluster.streams if stream.state is not None)
@@ -208,10 +219,7 @@ async def move_leaders(keys: TemporaryKeys, cluster: Cluster, leads: Iterable[Le
         moved = sum(await for_each(move_batch, stream_batches, _ACCOUNTS_AT_ONCE))
         for batch in meta_batches:
             moved += await move_batch(batch)
-
-    total = sum(len(batch) for batch in leads_by_account.values())
-    attempted = sum(len(batch) for batch in batches)
-    return Moved(moved=moved, without_access=total - attempted, failed=attempted - moved)
+    return moved
 
 
 def _ends_with_meta_group(leads: Sequence[Lead]) -> bool:

@@ -144,23 +144,39 @@ class StartRisks(Struct, frozen=True):
         last_run = self.state.last_runs[node.directory]
         unassigned = self._unassigned_streams(node, cluster)
         raft_folder = self.raft_folder(node, store)
-        if not is_changed:
-            stored_peers = await _stored_peers(shell, raft_folder)
-            is_changed = risky_start.starts_changed(node, last_run, stored_peers)
-        if not is_changed and not unassigned:
+        may_delete_all = is_changed or await _starts_changed(shell, node, last_run, raft_folder)
+        if not may_delete_all and not unassigned:
             return StreamsAtRisk(store)
 
         stored = await list_streams(shell, store, is_in_use=not node.is_down)
-        endangered = stored.keys() if is_changed else stored.keys() & unassigned
-        other_nodes = [other for other in cluster.nodes if other is not node and other.name not in changed_with]
+        endangered = stored.keys() if may_delete_all else stored.keys() & unassigned
+        other_nodes = _unchanged_peers(cluster, node, changed_with)
         raft_groups = set(await shell.names(raft_folder))
         last_replicas = endangered - self._complete_on_nodes(other_nodes, cluster, stored, raft_groups)
+        return await self._plan_restore_point(shell, node, store, stored, last_replicas, version=last_run.version)
+
+    @staticmethod
+    async def _plan_restore_point(
+        shell: NodeShell,
+        node: Node,
+        store: str,
+        stored: dict[StreamKey, StreamFiles],
+        last_replicas: set[StreamKey],
+        *,
+        version: str,
+    ) -> StreamsAtRisk:
+        """Return the streams to copy into a new restore point, with a refusal if the disk has no room for them.
+
+        ``stored`` are all streams in the node's ``store``. ``last_replicas`` are those that the start can delete and
+        that no other node has. A stream that an earlier restore point has in its present state needs no new copy.
+        ``version`` is that of the node's server.
+        """
         in_earlier_points = await _unchanged_in_restore_points(shell, store, stored)
         to_copy = {key: stored[key] for key in last_replicas - in_earlier_points}
         if not to_copy:
             return StreamsAtRisk(store, is_in_earlier_point=bool(last_replicas))
 
-        shortage = await _lack_of_room_for_point(shell, node, store, to_copy, stored=stored, version=last_run.version)
+        shortage = await _lack_of_room_for_point(shell, node, store, to_copy, stored=stored, version=version)
         refusal = f"Its start can delete {plural(len(to_copy), 'stream')}, and {shortage}" if shortage else ""
         return StreamsAtRisk(store, to_copy, refusal)
 
@@ -274,24 +290,32 @@ class StartProtection(StartRisks, frozen=True):
         """
         async for attempt in polling.poll(_LEADER_SECONDS, every=1):
             cluster = await self.observe()
-            # these sets contain the directories of nodes
-            alive = {node.directory for node in cluster.nodes if not node.is_down}
-            alive |= await self.launches.running()
-            leaderless = {
-                directory for directory, pending in self.state.pending.items() if pending.cleanup_timer_began_at is None
-            }
-            can_elect_leader = len(alive) >= cluster.majority
-            if leaderless.isdisjoint(alive) or not can_elect_leader:
+            if not await self._is_meta_leader_awaited(cluster):
                 break
             if any(node.loading for node in cluster.nodes):
                 attempt.extend(_LEADER_SECONDS)
 
-        timer_starts = [pending.cleanup_timer_began_at for pending in self.state.pending.values()]
-        cleanup_ends = [began_at + _SWEEP_SECONDS for began_at in timer_starts if began_at is not None]
-        seconds = max(cleanup_ends, default=0.0) - polling.now()
+        seconds = self._seconds_until_last_cleanup()
         if seconds > 0:
             self.tell(f"Waiting {seconds:.0f} s, to see whether the started server keeps all its streams ...")
             await asyncio.sleep(seconds)
+
+    async def _is_meta_leader_awaited(self, cluster: Cluster) -> bool:
+        """Tell whether a running server with a restore point lacks a meta leader, and a majority runs to elect one."""
+        running_directories = {node.directory for node in cluster.nodes if not node.is_down}
+        running_directories |= await self.launches.running()
+        # a server's cleanup timer begins when it gets a meta leader
+        leaderless_directories = {
+            directory for directory, pending in self.state.pending.items() if pending.cleanup_timer_began_at is None
+        }
+        can_elect_leader = len(running_directories) >= cluster.majority
+        return can_elect_leader and not leaderless_directories.isdisjoint(running_directories)
+
+    def _seconds_until_last_cleanup(self) -> float:
+        """Return the time until all orphan cleanups whose timer has begun are over. It is not positive if they are."""
+        timer_starts = [pending.cleanup_timer_began_at for pending in self.state.pending.values()]
+        cleanup_ends = [began_at + _SWEEP_SECONDS for began_at in timer_starts if began_at is not None]
+        return max(cleanup_ends, default=0.0) - polling.now()
 
     async def _compare(self, pending: _PendingPoints, cluster: Cluster) -> tuple[RestorePoint, ...]:
         """Compare the restore points of one node with its store, and reduce each to the streams that were lost.
@@ -299,24 +323,36 @@ class StartProtection(StartRisks, frozen=True):
         This needs a running server whose orphan cleanup is over. Return the points that stay: first those with lost
         streams, then those that were not compared. Only the latter remain in ``pending``.
         """
-        shell = pending.shell
-        node = node_at(cluster, shell)
+        node = node_at(cluster, pending.shell)
         timer_began_at = pending.cleanup_timer_began_at
         is_cleanup_over = timer_began_at is not None and polling.now() > timer_began_at + timing.ORPHAN_SWEEP
         points_with_losses = []
         if node is not None and node.is_up and is_cleanup_over:
-            try:
-                for path in sorted(pending.paths):
-                    streams = await compare_point(shell, path, cluster, node, pending.assigned)
-                    await restore_points.conclude(shell, store_beside(path), path, streams)
-                    pending.paths.remove(path)
-                    lost_streams = tuple(stream for stream in streams if stream.is_lost)
-                    if lost_streams:
-                        points_with_losses.append(RestorePoint(path + COMPARED_SUFFIX, lost_streams))
-            except NodeFailed as error:
-                self.tell(str(error))
+            points_with_losses = await self._reduce_to_lost_streams(pending, cluster, node)
         uncompared_points = [RestorePoint(path, streams=None) for path in sorted(pending.paths)]
         return (*points_with_losses, *uncompared_points)
+
+    async def _reduce_to_lost_streams(
+        self, pending: _PendingPoints, cluster: Cluster, node: Node
+    ) -> list[RestorePoint]:
+        """Compare each pending restore point with the node's store, and return the points that have lost streams.
+
+        A compared point keeps only its lost streams, and is removed from ``pending``. If a command fails on the node,
+        print the error and leave the remaining points pending.
+        """
+        shell = pending.shell
+        points_with_losses = []
+        try:
+            for path in sorted(pending.paths):
+                streams = await compare_point(shell, path, cluster, node, pending.assigned)
+                await restore_points.conclude(shell, store_beside(path), path, streams)
+                pending.paths.remove(path)
+                lost_streams = tuple(stream for stream in streams if stream.is_lost)
+                if lost_streams:
+                    points_with_losses.append(RestorePoint(path + COMPARED_SUFFIX, lost_streams))
+        except NodeFailed as error:
+            self.tell(str(error))
+        return points_with_losses
 
     @asynccontextmanager
     async def comparing_at_end(self) -> AsyncIterator[None]:
@@ -381,6 +417,17 @@ async def _lack_of_room_for_point(
         version=version,
         reserved_bytes=reserved_on(node) if shares_disk else 0,
     )
+
+
+def _unchanged_peers(cluster: Cluster, node: Node, changed_names: Collection[str]) -> list[Node]:
+    """Return the other nodes of the cluster, without those that a command changes together with ``node``."""
+    return [other for other in cluster.nodes if other is not node and other.name not in changed_names]
+
+
+async def _starts_changed(shell: NodeShell, node: Node, last_run: LastRun, raft_folder: str) -> bool:
+    """Tell whether a node will start with another name, identity or store than in its last run."""
+    stored_peers = await _stored_peers(shell, raft_folder)
+    return risky_start.starts_changed(node, last_run, stored_peers)
 
 
 async def _stored_peers(shell: NodeShell, raft_folder: str) -> tuple[str, ...]:

@@ -331,17 +331,11 @@ class ChangeSession:
 
         planned_cluster = self.cluster
         shells = self.shells
-        lockable_nodes = []
-        if is_exclusive:
-            lockable_nodes = [node for node in planned_cluster.nodes if node.name in shells]
+        lockable_shells = shells if is_exclusive else {}
         if nodes is None:
-            nodes = [shells[node.name] for node in lockable_nodes if node.is_up]
-        # if a node is down and its files were not read, its host may be gone
-        reachable_shells = [
-            shells[node.name] for node in lockable_nodes if node.is_up or isinstance(node.nats_config, Seen)
-        ]
+            nodes = _shells_of_running_nodes(planned_cluster, lockable_shells)
 
-        async with self.locks.held(required=nodes, others=reachable_shells):
+        async with self.locks.held(required=nodes, others=_shells_of_reachable_hosts(planned_cluster, lockable_shells)):
             # without nodes, the command has not read the cluster, so there is no earlier state to compare
             if planned_cluster.nodes:
                 await self._require_nodes_still_up(planned_cluster)
@@ -405,6 +399,17 @@ class ChangeSession:
         return True
 
 
+def _shells_of_running_nodes(cluster: Cluster, shells: Mapping[str, NodeShell]) -> list[NodeShell]:
+    """Return those ``shells`` whose node is up."""
+    return [shells[node.name] for node in cluster.nodes if node.name in shells and node.is_up]
+
+
+def _shells_of_reachable_hosts(cluster: Cluster, shells: Mapping[str, NodeShell]) -> list[NodeShell]:
+    """Return those ``shells`` whose node is up, or whose nats.config was read. The host of any other may be gone."""
+    nodes = [node for node in cluster.nodes if node.name in shells]
+    return [shells[node.name] for node in nodes if node.is_up or isinstance(node.nats_config, Seen)]
+
+
 def _nodes_no_longer_up(earlier: Cluster, current: Cluster) -> list[str]:
     """Return the names of the nodes that were up earlier, and that match no running node by name or address."""
     up_nodes = [node for node in current.nodes if node.is_up]
@@ -459,14 +464,17 @@ class Change:
                 resources = resources_by_node[node.name]
             else:
                 resources = server_resources_in(self.session.cluster, node)
-            observed = node_at(self.session.cluster, node)
-            if observed is not None and observed.is_up:
-                # after a failure, the runner starts the nodes in this record again
-                self.session.launches.stopped[node.place.place] = StoppedNode(node, consent)
+            self._remember_if_running(node, consent)
             if operation is Operation.STOP:
                 await self._end(node, resources, operation)
             else:
                 await self._restart(node, resources, is_risky=node.name in needing_restore_point)
+
+    def _remember_if_running(self, node: NodeShell, consent: Consent) -> None:
+        """Record that a node ran before the doctor stopped it, so that the runner starts it again after a failure."""
+        observed = node_at(self.session.cluster, node)
+        if observed is not None and observed.is_up:
+            self.session.launches.stopped[node.place.place] = StoppedNode(node, consent)
 
     async def _check_before_restart(self, nodes: Sequence[NodeShell]) -> set[str]:
         """Check that nodes may start again, before any of them stops. Raises ``GateRefused``.

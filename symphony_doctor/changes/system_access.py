@@ -91,8 +91,8 @@ class _Candidate(NamedTuple):
 def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
     """Tell whether the doctor must still add its signing key to the system account, or finish adding it.
 
-    That is so if it has neither credentials nor a seed. If it relies on a key that it has added, it is also so if most
-    running nodes reject the login, or if a reachable node's JWT lacks the key, as after an interrupted attempt.
+    It must add the key if it has neither credentials nor a seed for that account. It must finish if it relies on a key
+    that it added earlier, and that key has not reached all nodes, as after an interrupted attempt.
     """
     account = system_account(cluster) or ""
     token = newest_token(account, cluster)
@@ -100,18 +100,27 @@ def lacks_system_account(cluster: Cluster, access: RepairAccess) -> bool:
         return True
     has_doctor_key = token is not None and bool(token.key_salt)
     if account in access.given or not has_doctor_key:
-        return False
+        return False  # the login does not depend on a key that the doctor has added
+    return _do_most_nodes_reject_login(cluster) or _is_key_missing_on_reachable_node(cluster, account)
 
+
+def _do_most_nodes_reject_login(cluster: Cluster) -> bool:
+    """Tell whether more than half of the running nodes have rejected the login to the system account."""
     up_nodes = [node for node in cluster.nodes if node.is_up]
     rejecting_nodes = [node for node in up_nodes if _has_rejected_login(node)]
-    if len(rejecting_nodes) > len(up_nodes) / 2:
-        return True
-    reachable_nodes = up_nodes
+    return len(rejecting_nodes) > len(up_nodes) / 2
+
+
+def _is_key_missing_on_reachable_node(cluster: Cluster, account: str) -> bool:
+    """Tell whether a running node has a JWT of the system ``account`` without the doctor's signing key.
+
+    If a system login works, only the nodes that responded to it count. The others are cut off or have another
+    identity, so a push of the JWT could not reach them.
+    """
+    nodes = [node for node in cluster.nodes if node.is_up]
     if _has_system_login(cluster):
-        # count only the nodes that responded to that login: a push cannot reach those that are cut off,
-        # or that have another identity
-        reachable_nodes = [node for node in up_nodes if isinstance(node.server, Seen)]
-    return any(_has_jwt_without_key(node, account) for node in reachable_nodes)
+        nodes = [node for node in nodes if isinstance(node.server, Seen)]
+    return any(_has_jwt_without_key(node, account) for node in nodes)
 
 
 def _has_rejected_login(node: Node) -> bool:
@@ -152,19 +161,11 @@ def plan_key(
     if _has_system_login(cluster):
         return PUSH_ONLY
 
-    candidates = {}
-    for node in cluster.nodes:
-        if node.name in shells and access.has_files(node.name):
-            shell = shells[node.name]
-            candidates[node.name] = _Candidate(node, shell, why_unsuitable=_why_unsuitable(cluster, node, shell))
+    candidates = _controllable_nodes(cluster, access, shells)
     without_resolver = [node.name for node in cluster.nodes if node.is_up and _has_no_full_resolver(node)]
-
-    for name in restarting:
-        is_suitable = name in candidates and not candidates[name].why_unsuitable
-        # a node without a resolver directory qualifies too: the caller can configure one before this restart
-        if is_suitable or name in without_resolver:
-            lines = (_ADD_KEY_LINE, f"{name} reads it at its next start, so it needs no further restart.")
-            return KeyPlan(name, is_extra=False, lines=lines)
+    plan = _plan_with_existing_restart(restarting, candidates, without_resolver)
+    if plan is not None:
+        return plan
     if without_resolver:
         # streams may lack their replica on that node, and would lose their quorum while another node restarts
         name = without_resolver[0]
@@ -173,6 +174,33 @@ def plan_key(
             frozenset({("CF004", name)}),
         )
     return _plan_extra_restart(cluster, access, candidates, lost)
+
+
+def _controllable_nodes(
+    cluster: Cluster, access: RepairAccess, shells: Mapping[str, NodeShell]
+) -> dict[str, _Candidate]:
+    """Return, by name, the nodes for which the doctor has a shell and access to the files."""
+    candidates = {}
+    for node in cluster.nodes:
+        if node.name in shells and access.has_files(node.name):
+            shell = shells[node.name]
+            candidates[node.name] = _Candidate(node, shell, why_unsuitable=_why_unsuitable(cluster, node, shell))
+    return candidates
+
+
+def _plan_with_existing_restart(
+    restarting: Sequence[str], candidates: Mapping[str, _Candidate], without_resolver: Collection[str]
+) -> KeyPlan | None:
+    """Plan that the first suitable node which restarts anyway loads the new signing key. ``None`` if none is suitable.
+
+    A node without a resolver directory qualifies too, because the caller can configure one before the restart.
+    """
+    for name in restarting:
+        is_suitable = name in candidates and not candidates[name].why_unsuitable
+        if is_suitable or name in without_resolver:
+            lines = (_ADD_KEY_LINE, f"{name} reads it at its next start, so it needs no further restart.")
+            return KeyPlan(name, is_extra=False, lines=lines)
+    return None
 
 
 def _plan_extra_restart(
@@ -194,13 +222,21 @@ def _plan_extra_restart(
         refusal_by_node[node.name] = refusal
 
     if lost is not None and needs_pause(cluster, lost):
-        for node, shell, why_unsuitable in cheapest_first:
-            if not node.is_up or why_unsuitable:
-                continue
-            if not restart_obstacle(gate, node, Operation.RESTART, pauses=True):
-                lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell), _PAUSE_LINE)
-                return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
+        plan = _plan_restart_with_pause(gate, cheapest_first)
+        if plan is not None:
+            return plan
     return _refusal(gate, access, candidates, refusal_by_node, lost or ())
+
+
+def _plan_restart_with_pause(gate: Gate, candidates: Sequence[_Candidate]) -> KeyPlan | None:
+    """Plan the restart of the first running candidate that is safe if writes may pause. ``None`` if there is none."""
+    for node, shell, why_unsuitable in candidates:
+        if not node.is_up or why_unsuitable:
+            continue
+        if not restart_obstacle(gate, node, Operation.RESTART, pauses=True):
+            lines = (_ADD_KEY_LINE, *_restart_lines(gate, node, shell), _PAUSE_LINE)
+            return KeyPlan(node.name, is_extra=True, lines=lines, pauses=True)
+    return None
 
 
 def _restart_cost(gate: Gate, access: RepairAccess, node: Node) -> tuple[bool, int, bool]:
@@ -234,14 +270,7 @@ def _refusal(
     ``lost`` nodes never return, so the advice omits them.
     """
     cluster = gate.cluster
-    # group the nodes whose reasons differ only in the node's name
-    nodes_by_reason = by_key((reason.replace(name, ""), name) for name, reason in refusal_by_node.items())
-    sentences = ["access to the system account needs one restart of a node"]
-    for first_name, *other_names in islice(nodes_by_reason.values(), 2):
-        sentence = refusal_by_node[first_name]
-        if other_names:
-            sentence += f"; the same for {join_names(other_names)}"
-        sentences.append(sentence)
+    sentences = ["access to the system account needs one restart of a node", *_first_two_reasons(refusal_by_node)]
     uncontrolled_nodes = [node for node in cluster.nodes if node.name not in candidates]
     sentences.extend(f"{node.name} is cut off" for node in uncontrolled_nodes if is_cut_off(cluster, node))
     sentences.append(_refusal_advice(gate, access, candidates, lost))
@@ -249,6 +278,21 @@ def _refusal(
     refused_nodes = [candidates[name].node for name in refusal_by_node]
     causes = frozenset(_causes_of_refusals(gate, refused_nodes))
     return Refusal(". ".join(sentences), causes)
+
+
+def _first_two_reasons(refusal_by_node: Mapping[str, str]) -> list[str]:
+    """Return a sentence for each of the first two different refusals.
+
+    Refusals that differ only in the node's name share a sentence, which ends with "the same for node2 and node3".
+    """
+    nodes_by_reason = by_key((reason.replace(name, ""), name) for name, reason in refusal_by_node.items())
+    sentences = []
+    for first_name, *other_names in islice(nodes_by_reason.values(), 2):
+        sentence = refusal_by_node[first_name]
+        if other_names:
+            sentence += f"; the same for {join_names(other_names)}"
+        sentences.append(sentence)
+    return sentences
 
 
 def _causes_of_refusals(gate: Gate, nodes: Sequence[Node]) -> Iterator[tuple[str, str]]:

@@ -145,7 +145,7 @@ class SystemKey(Struct, frozen=True):
         resolver syncs again.
         """
         failure = ""
-        up_count = sum(1 for node in self.cluster.nodes if node.is_up)
+        up_count = sum(node.is_up for node in self.cluster.nodes)
         async for attempt in poll(_PROPAGATION_SECONDS, every=0.5):
             is_last_attempt = not attempt.reserve_retry()
             required_count = min(up_count, self.cluster.majority) if is_last_attempt else up_count
@@ -261,12 +261,17 @@ def seed_holder(repair_access: RepairAccess, cluster: Cluster) -> Node:
     if seed_nodes and system_account(cluster):
         local_nodes = [node for node in seed_nodes if node.name not in repair_access.remote]
         return local_nodes[0] if local_nodes else seed_nodes[0]
+    raise RepairRefused(_why_no_operator_seed(repair_access, cluster))
+
+
+def _why_no_operator_seed(repair_access: RepairAccess, cluster: Cluster) -> str:
+    """Explain why the doctor has no operator seed with which to sign the system account's JWT, and give advice."""
     if not repair_access.uses_seeds:
-        raise RepairRefused("no access to the system account. Omit --no-seeds, or use --creds FILE")
+        return "no access to the system account. Omit --no-seeds, or use --creds FILE"
     have_no_common_operator = operator_keys(cluster) and not trusted_signers(cluster)
     if have_no_common_operator:
-        raise RepairRefused(f"the nodes trust different operators. {repair_advice()}")
-    raise RepairRefused(
+        return f"the nodes trust different operators. {repair_advice()}"
+    return (
         "no symphony.config that was read has a seed of the system account or of the operator. Run this as root "
         "on a node, or use --creds FILE"
     )
@@ -290,11 +295,7 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
     account = system_account(cluster) or ""
     trusted_keys = trusted_signers(cluster)
     seed_node = seed_holder(repair_access, cluster)
-    node = seed_node
-    if repair_access.has_files(name):
-        node = cluster.node(name) or seed_node
-    if not has_resolver(node):
-        raise RepairRefused(f"{node.name} has no resolver directory. {repair_advice()}")
+    node = _node_to_write_to(repair_access, cluster, name, fallback=seed_node)
     path = f"{node.account_files.where}/{account}.jwt"
 
     symphony_config = await repair_access.symphony_config(seed_node.name) or b""
@@ -316,6 +317,19 @@ async def find(repair_access: RepairAccess, cluster: Cluster, seconds: float, na
         for seed in trusted_seeds.values()
     ]
     return max(candidates, key=_operator_rank)
+
+
+def _node_to_write_to(repair_access: RepairAccess, cluster: Cluster, name: str, *, fallback: Node) -> Node:
+    """Return the node that gets the new JWT: the node ``name`` if its files can be changed, else ``fallback``.
+
+    Raise ``RepairRefused`` if that node has no resolver directory to put the JWT in.
+    """
+    node = fallback
+    if repair_access.has_files(name):
+        node = cluster.node(name) or fallback
+    if not has_resolver(node):
+        raise RepairRefused(f"{node.name} has no resolver directory. {repair_advice()}")
+    return node
 
 
 def _operator_rank(key: SystemKey) -> tuple[bool, bool]:

@@ -80,8 +80,9 @@ def plan_of(step: str) -> str:
 def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversible: frozenset[str]) -> list[PastStep]:
     """Return the steps to undo, the last applied one first. Raises ``UsageError`` if nothing can be undone.
 
-    ``wanted`` is the id of a step or of a plan; ``None`` selects the last plan that can be undone. ``irreversible`` are
-    the actions without an undo. A plan needs a step of another action, but its irreversible steps are returned too.
+    ``wanted`` is the id of a step or of a plan; ``None`` selects the last plan that can be undone. ``irreversible``
+    are the actions that have no undo. A plan that consists only of such actions is never selected. Of a plan that
+    has other steps too, the irreversible ones are returned with the rest.
     """
     all_steps = list(past)
     for step in all_steps:
@@ -91,14 +92,23 @@ def choose_steps_to_undo(past: Iterable[PastStep], wanted: str | None, irreversi
             return [step]
 
     newest_first = [step for step in reversed(all_steps) if step.can_be_undone]
-    undoable_plans = [plan_of(step.last.step) for step in newest_first if step.last.action not in irreversible]
-    can_undo_plan = bool(undoable_plans) if wanted is None else wanted in undoable_plans
-    if not can_undo_plan:
+    plan = _choose_plan_to_undo(newest_first, wanted, irreversible)
+    if plan is None:
         raise UsageError(_why_nothing_to_undo(all_steps, wanted))
-    plan = wanted or undoable_plans[0]
     steps = [step for step in newest_first if plan_of(step.last.step) == plan]
     # steps can run in another order than planned, so sort by the journal line in which each began
     return sorted(steps, key=lambda step: step.position, reverse=True)
+
+
+def _choose_plan_to_undo(newest_first: list[PastStep], wanted: str | None, irreversible: frozenset[str]) -> str | None:
+    """Return the id of the ``wanted`` plan, by default of the newest one. ``None`` if it cannot be undone.
+
+    A plan can be undone if at least one of its steps has an action that is not ``irreversible``.
+    """
+    undoable_plans = [plan_of(step.last.step) for step in newest_first if step.last.action not in irreversible]
+    if wanted is None:
+        return undoable_plans[0] if undoable_plans else None
+    return wanted if wanted in undoable_plans else None
 
 
 def _why_nothing_to_undo(steps: Sequence[PastStep], wanted: str | None) -> str:

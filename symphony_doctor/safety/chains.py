@@ -55,11 +55,17 @@ def route_certificates(node: Node) -> tuple[PortCertificate, ...]:
         return ()
     readable = [entry for entry in items_of(node.certificates) if isinstance(entry.certificate, Seen)]
     certificates = [entry for entry in readable if entry.port is Port.ROUTE]
-    if isinstance(node.nats_config, Seen):
-        configured_ports = {file.port for file in node.nats_config.value.certificate_files}
-        if Port.CLIENT in configured_ports and Port.ROUTE not in configured_ports:
-            certificates.extend(entry for entry in readable if entry.port is Port.CLIENT)
+    if _uses_client_certificate_on_routes(node):
+        certificates.extend(entry for entry in readable if entry.port is Port.CLIENT)
     return tuple(certificates)
+
+
+def _uses_client_certificate_on_routes(node: Node) -> bool:
+    """Tell whether nats.config names a certificate for the client port and none for the routes. False if unread."""
+    if not isinstance(node.nats_config, Seen):
+        return False
+    configured_ports = {file.port for file in node.nats_config.value.certificate_files}
+    return Port.CLIENT in configured_ports and Port.ROUTE not in configured_ports
 
 
 def route_trust(node: Node) -> RouteTrust | None:
@@ -161,8 +167,8 @@ class _TrustEvidence:
             return False
         if own_ca_file is not None:
             return True
-        # the node's own CA file is unknown, and those that were read may be the fault. So blame the chain only if they
-        # accept most nodes, or if it is known to end at an intermediate CA
+        # The node's own CA file is unknown, and the files that were read may themselves be wrong. So blame the chain
+        # only if those files accept most nodes, or if the chain is known to end at an intermediate CA.
         accepted_nodes = {name for name, peer_chain in self._route_chains if _any_accepts(ca_files, peer_chain)}
         return len(accepted_nodes) >= self._majority or self.is_intermediate(chain)
 

@@ -28,12 +28,12 @@ def lack_of_room(
 ) -> str:
     """Return why the doctor must not put a backup of ``copy_bytes`` on the disk of a store; empty if it may.
 
-    The backup must fit with headroom. Also, a server without ``max_file`` derives its limit from the free space at
-    its
-    start. That limit must still hold its store of ``store_bytes``, and ``reserved_bytes``, the sum of ``max_bytes``
-    of
-    its file streams: it does not load those beyond its limit. ``version`` is that of the server, or empty if
-    unknown.
+    The backup must fit with headroom. It must also leave room for the server: without ``max_file`` in its
+    ``config``, a server derives its storage limit from the free space at its start, and does not load streams beyond
+    that limit.
+
+    ``store_bytes`` is the size of the store, and ``reserved_bytes`` the sum of ``max_bytes`` of its file streams.
+    ``version`` is that of the server, or empty if unknown.
     """
     if not copy_bytes:
         return ""
@@ -45,8 +45,7 @@ def lack_of_room(
         return (
             f"{requirement}, and would leave only {size_words(free_bytes_after_copy)} for the server. Enlarge the disk"
         )
-    max_file = config.jetstream.max_file if config and config.jetstream else None
-    if max_file is not None and max_file >= 0:
+    if _has_fixed_file_limit(config):
         return ""  # the limit does not depend on the free space
     limit = default_file_limit(free_bytes_after_copy, store_bytes, version)
     if limit < with_headroom(store_bytes):
@@ -59,3 +58,9 @@ def lack_of_room(
         f"{requirement}. That lowers the server's limit to {size_words(limit)}, and {usage}. "
         "Set jetstream.max_file, or enlarge the disk"
     )
+
+
+def _has_fixed_file_limit(config: NatsConfig | None) -> bool:
+    """Tell whether nats.config is known to set jetstream.max_file to a value that is not negative."""
+    max_file = config.jetstream.max_file if config and config.jetstream else None
+    return max_file is not None and max_file >= 0

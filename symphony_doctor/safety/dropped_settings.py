@@ -72,11 +72,15 @@ def dropped_from_nats_config(cluster: Cluster, node: Node) -> tuple[DroppedSetti
     edits = (*_dropped_listeners(node, config), *_dropped_features(node, config))
     effective_edits = [setting for setting in edits if not _is_overridden(node, setting.block)]
     dropped = [setting for setting in effective_edits if not _is_repair(cluster, node, setting.block)]
+    return (*dropped, *_dropped_resolver_directory(node, config))
+
+
+def _dropped_resolver_directory(node: Node, config: NatsConfig) -> Iterator[DroppedSetting]:
+    """Yield the directory of JWTs that a server has logged at its start, if nats.config does not name it any more."""
     start_settings = _logged_start_settings(node)
     directory_in_use = start_settings.resolver_directory if start_settings is not None else ""
     if directory_in_use and not _is_resolver_in(config, directory_in_use):
-        dropped.extend(_dropped_directory(node, config, directory_in_use))
-    return tuple(dropped)
+        yield from _dropped_directory(node, config, directory_in_use)
 
 
 def lost_at_last_start(node: Node) -> tuple[DroppedSetting, ...]:
@@ -88,14 +92,20 @@ def lost_at_last_start(node: Node) -> tuple[DroppedSetting, ...]:
     if last_start is None or not isinstance(node.nats_config, Seen):
         return ()
     config = node.nats_config.value
-    lost = []
-    former_ports = [log.websocket_port for log in items_of(node.log) if log.websocket_port]
-    has_no_websocket = last_start.websocket is None and config.websocket is None and not config.lacking("websocket")
-    if former_ports and has_no_websocket:
-        lost.append(DroppedSetting("websocket", "websocket.port", str(former_ports[-1]), "", config.path))
+    lost: list[DroppedSetting] = []
+    if last_start.websocket is None:
+        lost.extend(_former_websocket_port(node, config))
     if last_start.former_resolver_directory and _is_resolver_in(config, last_start.resolver_directory):
         lost.extend(_dropped_directory(node, config, last_start.former_resolver_directory))
     return tuple(lost)
+
+
+def _former_websocket_port(node: Node, config: NatsConfig) -> Iterator[DroppedSetting]:
+    """Yield the last WebSocket port that a server has logged, if its nats.config is known to have no such block."""
+    former_ports = [log.websocket_port for log in items_of(node.log) if log.websocket_port]
+    has_no_websocket = config.websocket is None and not config.lacking("websocket")
+    if former_ports and has_no_websocket:
+        yield DroppedSetting("websocket", "websocket.port", str(former_ports[-1]), "", config.path)
 
 
 def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[DroppedSetting]:
@@ -106,22 +116,32 @@ def _dropped_from_symphony_config(cluster: Cluster, node: Node) -> Iterator[Drop
     """
     file = node.symphony_config
     if isinstance(file, Missing) or not file.value.settings:
-        is_unusable = isinstance(file, Seen) or file.state in {State.ABSENT, State.UNREADABLE}
-        is_original_directory = node.has_process or isinstance(node.pod, Seen)
-        if is_unusable and is_original_directory:
+        if _has_lost_symphony_config(node):
             yield DroppedSetting(_SYMPHONY, _SYMPHONY, in_use="", written="", where=file.where, file=_SYMPHONY)
         return
     if file.value.was_repaired or not is_written_since_start(cluster, node, _SYMPHONY):
         return
     ui_port = file.value.ui_port or DEFAULT_UI_PORT
-    # Symphony runs but refuses the written port, so it has started with another one
-    is_port_closed = isinstance(node.ui, Missing) and node.ui.reason is Reason.REFUSED
-    if is_port_closed and ui_port not in _open_ui_ports(cluster):
+    if _has_started_with_other_ui_port(cluster, node, ui_port):
         yield DroppedSetting("network", "network.uiport", "", written=str(ui_port), where=file.where, file=_SYMPHONY)
     needless_seeds = _needless_seeds(cluster)
     for owner in _lacking_seeds(cluster, node):
         if owner not in needless_seeds:
             yield DroppedSetting("identity", f"seed of {owner}", "", written="", where=file.where, file=_SYMPHONY)
+
+
+def _has_lost_symphony_config(node: Node) -> bool:
+    """Tell whether a node's symphony.config is empty, absent or unreadable in the directory where the node runs."""
+    file = node.symphony_config
+    is_unusable = not file.value.settings if isinstance(file, Seen) else file.state in {State.ABSENT, State.UNREADABLE}
+    is_original_directory = node.has_process or isinstance(node.pod, Seen)
+    return is_unusable and is_original_directory
+
+
+def _has_started_with_other_ui_port(cluster: Cluster, node: Node, written_port: int) -> bool:
+    """Tell whether a running Symphony refuses connections on the written UI port, and no node has that port open."""
+    is_port_closed = isinstance(node.ui, Missing) and node.ui.reason is Reason.REFUSED
+    return is_port_closed and written_port not in _open_ui_ports(cluster)
 
 
 def _needless_seeds(cluster: Cluster) -> set[str]:
@@ -145,9 +165,7 @@ def _lacking_seeds(cluster: Cluster, node: Node) -> list[str]:
         return []
     keys_with_seed = {seed.public_key for seed in node.symphony_config.value.seeds}
     owners = []
-    # the operators of the next start; a running server can have others
-    written_operators = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
-    operators = [located.value for located in written_operators if isinstance(located.value, Token)]
+    operators = _operators_of_next_start(node)
     has_operator_seed = any(
         not keys_with_seed.isdisjoint((operator.subject, *operator.signing_keys)) for operator in operators
     )
@@ -157,6 +175,12 @@ def _lacking_seeds(cluster: Cluster, node: Node) -> list[str]:
     if account is not None and account not in keys_with_seed and not _is_of_other_operator(cluster, account, operators):
         owners.append("the Symphony account")
     return owners
+
+
+def _operators_of_next_start(node: Node) -> list[Token]:
+    """Return the valid operator JWTs in a node's nats.config. Its running server may have started with others."""
+    written_operators = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
+    return [located.value for located in written_operators if isinstance(located.value, Token)]
 
 
 def _is_of_other_operator(cluster: Cluster, key: str, operators: Sequence[Token]) -> bool:
@@ -248,9 +272,8 @@ def _changed_listener(config: NatsConfig, block: str, running: Listen, written: 
     That is ``listen`` if the file uses this key. Otherwise ``port`` and ``host`` are compared separately.
     """
     port_key, host_key, listen_key = _listener_keys(block)
-    # a negative port is a random one
-    has_other_port = written.port > 0 and written.port != running.port
-    has_other_host = running.host is not None and (written.host or "") not in {*ALL_INTERFACES, running.host}
+    has_other_port = _moves_port(running, written)
+    has_other_host = _leaves_host(running, written)
     uses_listen_key = any(setting.key == listen_key for setting in config.settings)
     if uses_listen_key and (has_other_port or has_other_host):
         in_use = _address(replace(running, host=running.host or written.host))
@@ -260,6 +283,16 @@ def _changed_listener(config: NatsConfig, block: str, running: Listen, written: 
         yield DroppedSetting(block, port_key, str(running.port), str(written.port), written.where)
     if has_other_host:
         yield DroppedSetting(block, host_key, running.host or "", written.host or "", written.where)
+
+
+def _moves_port(running: Listen, written: Listen) -> bool:
+    """Tell whether nats.config names another port than the one in use. A negative port, a random one, is ignored."""
+    return written.port > 0 and written.port != running.port
+
+
+def _leaves_host(running: Listen, written: Listen) -> bool:
+    """Tell whether the host in use is known, and nats.config names neither that host nor all interfaces."""
+    return running.host is not None and (written.host or "") not in {*ALL_INTERFACES, running.host}
 
 
 def _running_features(node: Node) -> dict[str, bool]:
@@ -313,12 +346,17 @@ def _is_repair(cluster: Cluster, node: Node, block: str) -> bool:
     written_value = written_listener.port if written_listener else 0
     running_value = _port_or_feature_flag(node, block)
     if block == "cluster":
-        routes = chain.from_iterable(items_of(other.configured_routes) for other in cluster.nodes if other is not node)
-        ports_in_routes = {route.address.rpartition(":")[2] for route in routes}
+        ports_in_routes = _ports_in_routes_of_others(cluster, node)
         if str(written_value) in ports_in_routes and str(running_value) not in ports_in_routes:
             return True
     values_in_use = [_port_or_feature_flag(member, block) for member in cluster.nodes if member.is_up]
     return values_in_use.count(written_value) > values_in_use.count(running_value)
+
+
+def _ports_in_routes_of_others(cluster: Cluster, node: Node) -> set[str]:
+    """Return the ports, as text, that the configured routes of all nodes except ``node`` connect to."""
+    routes = chain.from_iterable(items_of(other.configured_routes) for other in cluster.nodes if other is not node)
+    return {route.address.rpartition(":")[2] for route in routes}
 
 
 def _port_or_feature_flag(node: Node, block: str) -> int | None:

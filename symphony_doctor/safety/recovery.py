@@ -52,10 +52,11 @@ def is_reporting(before: Cluster, now: Cluster, name: str) -> bool:
 def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
     """Return the streams whose replica on a restarted node may be out of sync, each with its missing messages.
 
-    The streams are keyed by account and name. One that has lost its leader or its followers since ``before`` the
-    restart counts too, with 0 for an unknown number. While clients write, a replica is always a little behind, so
-    the
-    snapshot ``now`` then needs an earlier sample to show that it is in sync.
+    The streams are keyed by account and name. A stream that has lost its leader or its followers since ``before``
+    the restart counts too, with 0 because the number is unknown.
+
+    While clients write, a replica is always a little behind. The snapshot ``now`` then needs an earlier sample to
+    show that the replica is in sync.
     """
     node = now.node(name)
     sync = ReplicaSync(now)
@@ -66,16 +67,25 @@ def lagging(before: Cluster, now: Cluster, name: str) -> dict[StreamName, int]:
         group = sync.group(stream, ())
         if group is None:
             # no leader reports the replicas
-            is_on_node = name in stream.listed_by or name in stream.assigned
-            had_leader = led_state(before.stream(*key)) is not None
-            if is_on_node and had_leader:
+            if _is_on_node_and_had_leader(stream, name, before):
                 missing_messages[key] = 0
         elif server in group.members and server not in group.in_sync:
             missing_messages[key] = sum(shortfall.messages for shortfall in group.behind if shortfall.server == server)
-        elif group.members == {server} and stream.config.num_replicas > 1 and _has_followers(before.stream(*key)):
+        elif group.members == {server} and _was_replicated(stream, before):
             # a server that has just started calls itself the leader, without followers
             missing_messages[key] = 0
     return missing_messages
+
+
+def _is_on_node_and_had_leader(stream: Stream, name: str, before: Cluster) -> bool:
+    """Tell whether the node ``name`` has a replica of a stream that had a leader in the snapshot ``before``."""
+    is_on_node = name in stream.listed_by or name in stream.assigned
+    return is_on_node and led_state(before.stream(stream.account, stream.name)) is not None
+
+
+def _was_replicated(stream: Stream, before: Cluster) -> bool:
+    """Tell whether a stream should have several replicas, and did have followers in the snapshot ``before``."""
+    return stream.config.num_replicas > 1 and _has_followers(before.stream(stream.account, stream.name))
 
 
 def losses(before: Cluster, now: Cluster) -> Iterator[str]:

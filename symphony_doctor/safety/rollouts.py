@@ -55,20 +55,17 @@ def with_rollout_after_starts(remedy: Remedy, cluster: Cluster) -> Remedy:
 
 
 def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
-    """Return a ``remedy`` that corrects a file of all pods, adapted to a stalled rollout that would then continue.
+    """Adapt a ``remedy`` that corrects a file of all pods to a stalled rollout, which would continue after the repair.
 
-    A rollout that only restarts the pods is undone first, so that `fix` restarts them behind the gate. Any other
-    rollout is left to the operator, and the remedy names its costs. Without such a rollout, the remedy is unchanged.
+    Kubernetes would then restart the other pods without a safety check. If the rollout changes no field and has
+    reached no running pod, the remedy first undoes it, and `fix` restarts the pods safely. Any other rollout is left
+    to the operator, and the remedy names its costs. Without a stalled rollout, the remedy is unchanged.
     """
     stateful_set = stateful_set_of(cluster)
     awaiting = awaiting_rollout(cluster, [node.name for node in cluster.nodes])
     if not awaiting or stateful_set is None or stateful_set.rollout is None:
         return remedy
-    # undoing the rollout would restart the running pods that it has reached already
-    has_reached_running = any(
-        node.is_up and isinstance(node.pod, Seen) and not node.pod.value.is_outdated for node in cluster.nodes
-    )
-    if stateful_set.rollout.changed_fields or has_reached_running:
+    if stateful_set.rollout.changed_fields or _has_rollout_reached_running_pod(cluster):
         return _with_costs(remedy, cluster, awaiting, _describe_continuation(awaiting))
     revision = f"--to-revision={stateful_set.rollout.former_revision}"
     undo = Run(
@@ -76,6 +73,11 @@ def with_stalled_rollout(remedy: Remedy, cluster: Cluster) -> Remedy:
         heading="First take back the rollout, which would restart the other pods without a safety check",
     )
     return replace(remedy, commands=(undo, *remedy.commands))
+
+
+def _has_rollout_reached_running_pod(cluster: Cluster) -> bool:
+    """Tell whether a running pod has the new template already, so that undoing the rollout would restart it."""
+    return any(node.is_up and isinstance(node.pod, Seen) and not node.pod.value.is_outdated for node in cluster.nodes)
 
 
 def _describe_continuation(awaiting: Collection[str]) -> str:

@@ -202,18 +202,15 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
     ``running`` are those of the nodes to stop that are not down yet. Most reasons are looked for only on them.
     """
     targets = [node for node in cluster.nodes if node.name in effects.nodes]
-    failing_pod = pod_failing_in_rollout(cluster)
-    # a new pod gets the template of the rollout, with which ``failing_pod`` does not run
-    with_former_template = [node.name for node in targets if runs_with_former_template(node)]
-    failing_template = tuple((name, failing_pod) for name in with_former_template if failing_pod)
+    failing_template = _pods_that_would_get_failing_template(cluster, targets)
     unit_faults = _reasons_by_node(cluster, running, unit_obstacle)
     is_whole_pair = len(cluster.nodes) == _NODES_IN_PAIR and not any(node.is_down for node in cluster.nodes)
     return replace(
         effects,
-        down=tuple(node.name for node in targets if node.is_down),
-        loading=tuple(node.name for node in targets if node.loading),
-        unstartable=tuple(node.name for node in running if cannot_start(node) or refused_system_account(node)),
-        denied=tuple(node.name for node in running if denied_data(node) or _changes_user(node)),
+        down=_names_where(targets, lambda node: node.is_down),
+        loading=_names_where(targets, lambda node: node.loading),
+        unstartable=_names_where(running, _has_unstartable_configuration),
+        denied=_names_where(running, _may_be_denied_its_data),
         wrong_units=tuple(fault for _, fault in unit_faults),
         is_whole_pair=is_whole_pair,
         awaited_pods=_reasons_by_node(cluster, running, _awaited_pod),
@@ -222,8 +219,33 @@ def _with_next_start(effects: Stopping, cluster: Cluster, running: list[Node]) -
         shared_stores=tuple(shared_stores(cluster, [node.name for node in running])),
         older_copies=tuple(_older_replicas(cluster, running)),
         refused=_reasons_by_node(cluster, running, route_certificate_flaw),
-        volatile=tuple(node.name for node in running if loses_data(node)),
+        volatile=_names_where(running, loses_data),
     )
+
+
+def _names_where(nodes: Iterable[Node], condition: Callable[[Node], object]) -> tuple[str, ...]:
+    """Return the names of the ``nodes`` that meet a condition."""
+    return tuple(node.name for node in nodes if condition(node))
+
+
+def _has_unstartable_configuration(node: Node) -> bool:
+    """Tell whether a server would not start with the node's configuration, or would refuse its system account."""
+    return bool(cannot_start(node) or refused_system_account(node))
+
+
+def _may_be_denied_its_data(node: Node) -> bool:
+    """Tell whether a node lacks permission for its data, or would start as another user than it runs as now."""
+    return bool(denied_data(node) or _changes_user(node))
+
+
+def _pods_that_would_get_failing_template(cluster: Cluster, nodes: list[Node]) -> tuple[tuple[str, str], ...]:
+    """Return pairs of a node that still has the former pod template, and the pod that fails with the new one.
+
+    A stopped pod is created again from the template of the current rollout, so it would fail in the same way.
+    """
+    failing_pod = pod_failing_in_rollout(cluster)
+    with_former_template = [node.name for node in nodes if runs_with_former_template(node)]
+    return tuple((name, failing_pod) for name in with_former_template if failing_pod)
 
 
 def _reasons_by_node(
@@ -316,11 +338,10 @@ class _StreamEffects:
     def _add_stream_with_leader(self, stream: Stream, group: Group, *, is_preview: bool) -> None:
         """Record how the stop affects a stream whose leader reports its replicas, the ``group``.
 
-        A doubtful replica was behind in the only sample, although its leader reports it as current. It counts toward
-        the quorum, but if the quorum depends on it, that is recorded as a doubt, except in a preview.
-
-        An unseen replica is known only from the leader's report. If the quorum of a memory stream depends on it, that
-        is a possible loss, which is attributed to the first stopping node.
+        The stream keeps its quorum if a majority of its replicas stays up and is in sync. Two kinds of replicas
+        count toward that majority without proof. A doubtful one was behind in the only sample, although its leader
+        reports it as current. An unseen one is known only from the leader's report. If the quorum depends on them,
+        record that too.
         """
         quorum = group.size // 2 + 1
         staying = group.members & self.staying
@@ -331,15 +352,23 @@ class _StreamEffects:
         if not is_preview and len(in_sync) < quorum <= len(possibly_in_sync):
             self.doubtful += 1
 
-        # a replica in memory refetches all messages after every start, and is reported as current meanwhile
-        loses_memory_replica = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
-        verified = in_sync - group.unseen
-        if loses_memory_replica and len(verified) < quorum <= len(in_sync):
-            question = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
-            self.possible_losses.append(PossibleLoss(self.nodes[0], Missing.of(Reason.UNKNOWN, detail=question)))
+        needs_unseen_replica = len(in_sync - group.unseen) < quorum <= len(in_sync)
+        if needs_unseen_replica:
+            self._add_possible_loss_in_memory(stream, group)
 
         behind = tuple(shortfall for shortfall in group.behind if shortfall.server in staying)
         self._add(stream, remaining=len(possibly_in_sync), size=group.size, behind=behind)
+
+    def _add_possible_loss_in_memory(self, stream: Stream, group: Group) -> None:
+        """Record a possible loss if the stop takes a replica from a memory stream whose other replicas are unverified.
+
+        A replica in memory fetches all messages again after every start, and its leader reports it as current
+        meanwhile. So that report does not prove that it has the data. The loss is attributed to the first node.
+        """
+        loses_memory_replica = not stream.config.is_file and not group.members.isdisjoint(self._stopping)
+        if loses_memory_replica:
+            question = f"without the system account, whether the replicas of memory stream {stream.name} are in sync"
+            self.possible_losses.append(PossibleLoss(self.nodes[0], Missing.of(Reason.UNKNOWN, detail=question)))
 
     def _add(self, stream: Stream, remaining: int, size: int, behind: tuple[Shortfall, ...] = ()) -> None:
         """Record a stream that keeps ``remaining`` of ``size`` replicas as weakened, unavailable or a paused mirror.
@@ -382,19 +411,14 @@ def _consumers_lacking_replica(cluster: Cluster, staying: set[str]) -> Iterator[
 
 
 def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield a node's name, or an empty one, and a reason for each gap in the knowledge of streams and their leaders.
+    """Yield what is unknown about the streams for a stop of the nodes ``names``: a node's name or "", and a reason.
 
-    If the streams come from the meta log on a disk and the meta group works, only those on the stopping nodes,
-    ``names``, matter, without mirrors. Otherwise each server that does not report and each leaderless stream does.
+    If the doctor has read the meta log and the meta group works, it knows all streams, and only their state can be
+    unknown. Otherwise each running server that does not report its streams is a doubt, and so are leaderless streams.
     """
     has_read_meta_log = any(access.means is Means.META_LOG for access in cluster.access)
     if has_read_meta_log and _has_listed_streams(cluster):
-        # the log names all streams, but the state of their replicas needs the credentials of their accounts
-        on_nodes = [stream for stream in cluster.streams if not stream.assigned.isdisjoint(names)]
-        unreported = [stream for stream in on_nodes if not stream.by_leader and stream.config.mirror is None]
-        if unreported:
-            question = f"whether the replicas of {len(unreported)} of {len(cluster.streams)} streams are in sync"
-            yield "", f"{question}. Only the system account and their owners can see that"
+        yield from _doubts_about_unreported_replicas(cluster, names)
         return
     for node in cluster.nodes:
         if not node.is_down and isinstance(node.jetstream, Missing):
@@ -402,15 +426,27 @@ def _doubts_about_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[
     yield from _doubts_about_leaderless_streams(cluster, names)
 
 
-def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
-    """Yield a node's name, or an empty one, and a reason if streams without a leader put a stop of ``names`` in doubt.
+def _doubts_about_unreported_replicas(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    """Yield one doubt, for no particular node, if no leader has reported on some streams of the nodes ``names``.
 
-    Two kinds of streams get a leader only through restarts, so they must not block one: those of a deleted account,
-    and those that their servers have failed to load. The latter cast doubt only on a node without the newest replica.
+    The meta log names all streams, but the state of their replicas needs the credentials of their accounts. Mirrors
+    do not count.
     """
-    deleted_account_keys = frozenset(deleted_accounts(cluster))
-    served = [stream for stream in cluster.streams if stream.account not in deleted_account_keys]
-    leaderless = [stream for stream in served if stream.state is None or not stream.by_leader]
+    on_nodes = [stream for stream in cluster.streams if not stream.assigned.isdisjoint(names)]
+    unreported = [stream for stream in on_nodes if not stream.by_leader and stream.config.mirror is None]
+    if unreported:
+        question = f"whether the replicas of {len(unreported)} of {len(cluster.streams)} streams are in sync"
+        yield "", f"{question}. Only the system account and their owners can see that"
+
+
+def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    """Yield the doubts that streams without a leader cast on a stop of ``names``: a node's name or "", and a reason.
+
+    A stream that its servers have failed to load gets a leader only through a restart, so it must not block every
+    stop. It casts doubt only on a node whose replica is not the newest, because that replica might lead after the
+    start. Any other leaderless stream casts doubt on the whole stop.
+    """
+    leaderless = _leaderless_streams(cluster)
     nodes_with_newest = reloadable_copies(cluster)
     unloaded = [stream for stream in leaderless if (stream.account, stream.name) in nodes_with_newest]
     for stream in unloaded:
@@ -420,6 +456,13 @@ def _doubts_about_leaderless_streams(cluster: Cluster, names: tuple[str, ...]) -
             yield name, f"whether the newest copy of {stream.name} would lead after its start"
     if len(leaderless) > len(unloaded):
         yield "", f"no server leads {len(leaderless)} of {len(cluster.streams)} streams"
+
+
+def _leaderless_streams(cluster: Cluster) -> list[Stream]:
+    """Return the streams that no leader reports, except those of deleted accounts, which must not block a restart."""
+    deleted_account_keys = frozenset(deleted_accounts(cluster))
+    served = [stream for stream in cluster.streams if stream.account not in deleted_account_keys]
+    return [stream for stream in served if stream.state is None or not stream.by_leader]
 
 
 def deleted_accounts(cluster: Cluster) -> Iterator[str]:

@@ -46,14 +46,23 @@ def tls_repair(node: TlsNode, peers: Sequence[TlsNode], now: float) -> TlsRepair
             return TlsRepair({}, _certificate_tasks(node, peers, flaw))
         source_by_setting |= {CERTIFICATE: source.name, KEY: source.name}
     if files.authority is not None and (files.authority.is_lost or _rejects_peers(node, peers)):
-        ca_sources = _self_trusting_nodes(peers)
-        if not ca_sources:
-            ca_sources = [peer for peer in peers if peer.files.trust.accepts(files.trust)]
-        if not ca_sources:
+        ca_source = _peer_with_best_ca_file(node, peers)
+        if ca_source is None:
             return TlsRepair({}, (f"Install the certificate of your CA on {node.name} as {files.authority.path}",))
-        # during a change of the CA, only the longest file accepts all nodes
-        source_by_setting[AUTHORITY] = max(ca_sources, key=lambda peer: len(peer.files.trust.accepted)).name
+        source_by_setting[AUTHORITY] = ca_source.name
     return TlsRepair(source_by_setting)
+
+
+def _peer_with_best_ca_file(node: TlsNode, peers: Sequence[TlsNode]) -> TlsNode | None:
+    """Return the peer whose CA file should be copied to a node, or ``None`` if no file is suitable.
+
+    Prefer a file that accepts its own peer's certificate, then one that accepts this node's. Of several, take the one
+    with the most CAs: while the CA is being changed, only a file with both the old and the new CA accepts all nodes.
+    """
+    candidates = _self_trusting_nodes(peers)
+    if not candidates:
+        candidates = [peer for peer in peers if peer.files.trust.accepts(node.files.trust)]
+    return max(candidates, key=lambda peer: len(peer.files.trust.accepted), default=None)
 
 
 def has_wrong_name(node: TlsNode, peers: Sequence[TlsNode]) -> bool:
@@ -133,11 +142,7 @@ def _peer_with_shared_certificate(node: TlsNode, peers: Sequence[TlsNode], now: 
     The certificate must work, and be valid for the node's host. It must also be meant for several nodes, and not for
     that peer alone: another working peer uses it too, or it is the last working one and shows signs of sharing.
     """
-    working_peers = []
-    for peer in peers:
-        others = [other for other in (node, *peers) if other is not peer]
-        if _is_valid_now(peer, now) and not _certificate_or_key_flaw(peer, others, now):
-            working_peers.append(peer)
+    working_peers = _peers_with_working_certificate(node, peers, now)
     for peer in working_peers:
         if not _is_valid_for(peer, node.host):
             continue
@@ -148,6 +153,16 @@ def _peer_with_shared_certificate(node: TlsNode, peers: Sequence[TlsNode], now: 
         if len(working_peers) == 1 and _was_shared(peer, node, peers):
             return peer
     return None
+
+
+def _peers_with_working_certificate(node: TlsNode, peers: Sequence[TlsNode], now: float) -> list[TlsNode]:
+    """Return the ``peers`` of a node whose certificate is valid now, and whose certificate and key have no flaw."""
+    working_peers = []
+    for peer in peers:
+        others = [other for other in (node, *peers) if other is not peer]
+        if _is_valid_now(peer, now) and not _certificate_or_key_flaw(peer, others, now):
+            working_peers.append(peer)
+    return working_peers
 
 
 def _was_shared(last_working: TlsNode, node: TlsNode, peers: Sequence[TlsNode]) -> bool:
@@ -179,19 +194,23 @@ def _certificate_tasks(node: TlsNode, peers: Sequence[TlsNode], flaw: str) -> tu
         # a new key at that path would replace the key of the peer, if they share a host
         if peer.files.key.path == files.key.path and peer.files.certificate.path != files.certificate.path:
             return (f"Set key_file in nats.config on {node.name} to its own key: this path is that of {peer.name}",)
-    are_both_absent = files.certificate.condition is Condition.ABSENT and files.key.condition is Condition.ABSENT
-    if are_both_absent:
-        issue_task = f"Issue a certificate for {node.name}"
-    else:
-        issue_task = f"Reissue the certificate of {node.name}: {flaw}"
+
     names = join_names(needed_names(node, peers)) or "the host of its route"
     issuers = [peer.files.content.issuer for peer in sound_peers if peer.files.content]
     signed_by = f", and have it signed by {issuers[0]}" if issuers else ""
     return (
-        issue_task,
+        _issue_task(node, flaw),
         f"Make it valid for {names} as server and client{signed_by}",
         f"Install it on {node.name} as {files.certificate.path}, and its key as {files.key.path}",
     )
+
+
+def _issue_task(node: TlsNode, flaw: str) -> str:
+    """Return the task to issue a certificate if a node has neither file, else to reissue it because of ``flaw``."""
+    files = node.files
+    if files.certificate.condition is Condition.ABSENT and files.key.condition is Condition.ABSENT:
+        return f"Issue a certificate for {node.name}"
+    return f"Reissue the certificate of {node.name}: {flaw}"
 
 
 def needed_names(node: TlsNode, peers: Sequence[TlsNode]) -> list[str]:

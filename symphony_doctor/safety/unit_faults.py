@@ -58,14 +58,17 @@ class _UnitReview:
     """
 
     def __init__(self, cluster: Cluster, node: Node, start: UnitStart) -> None:
-        """Collect the references for the unit of a node. ``start`` has the unit's next start and the running server."""
+        """Collect the reference units, with which the unit of a node is compared. ``start`` describes that unit.
+
+        The references are the units of the other nodes. If none of them was read, but the server still runs from
+        before an edit of its unit, the way in which it was started is the reference.
+        """
         self._cluster = cluster
         self._node = node
         self._start = start
         self._unit = start.declared
         self._config = node.nats_config.value if isinstance(node.nats_config, Seen) else None
-        other_starts = [unit_start(other) for other in cluster.nodes if other is not node]
-        self._peer_starts = [peer_start for peer_start in other_starts if peer_start]
+        self._peer_starts = _unit_starts_of_peers(cluster, node)
         runs_from_before_edit = start.is_edited and start.outside_process is None and node.is_up
         self._start_before_edit = start.running if runs_from_before_edit else None
         self._reference_units: list[Invocation] = [peer.declared for peer in self._peer_starts]
@@ -89,36 +92,58 @@ class _UnitReview:
             yield from self._variable_faults(variable)
 
     def _command_faults(self) -> Iterator[UnitFault]:
-        """Yield the first fault of ExecStart: it is missing, or its program or its configuration file is wrong.
+        """Yield the first fault of ExecStart: it is missing, or its program or its configuration file is wrong."""
+        unit = self._unit
+        if not unit.program:
+            yield UnitFault("ExecStart", "has no ExecStart", f"set ExecStart to {self._expected_command()}")
+        elif unit.program in self._start.absent_paths:
+            yield UnitFault("ExecStart", f"runs {unit.program}, which does not exist", self._program_correction())
+        elif problem := self._config_file_problem():
+            yield UnitFault("ExecStart", problem, f"use -c {self._own_config_path()} in ExecStart")
 
-        The correction names the program that all reference units run, if they agree on one.
+    def _usual_program(self) -> str:
+        """Return the program that all reference units run; empty if they do not agree on one."""
+        return _common_value(reference.program for reference in self._reference_units)
+
+    def _do_references_name_config(self) -> bool:
+        """Tell whether there are reference units, and each passes a configuration file to its program."""
+        return bool(self._reference_units) and all(reference.config for reference in self._reference_units)
+
+    def _own_config_path(self) -> str:
+        """Return the path of this node's nats.config on its host."""
+        return posixpath.join(self._node.host_directory or "", "nats.config")
+
+    def _expected_command(self) -> str:
+        """Return the command line for ExecStart if the reference units show it, else a general description."""
+        usual_program = self._usual_program()
+        if usual_program and self._do_references_name_config():
+            return f"{usual_program} -c {self._own_config_path()}"
+        return "the command of Symphony"
+
+    def _program_correction(self) -> str:
+        """Return the advice for a program that does not exist. Its path may be right if all reference units run it."""
+        usual_program = self._usual_program()
+        if usual_program == self._unit.program:
+            return f"correct the program in ExecStart, or install {usual_program} again"
+        right_program = usual_program or "that of Symphony"
+        return f"set the program in ExecStart to {right_program}"
+
+    def _config_file_problem(self) -> str:
+        """Describe what is wrong with the configuration file that ExecStart names; empty if nothing is.
+
+        To name no file is wrong only if all reference units name one, and the server does not already run without it.
         """
         unit = self._unit
-        references = self._reference_units
-        usual_program = _common_value(reference.program for reference in references)
-        references_name_config = bool(references) and all(reference.config for reference in references)
-        config_path = posixpath.join(self._node.host_directory or "", "nats.config")
-        use_own_config = f"use -c {config_path} in ExecStart"
-        if not unit.program:
-            is_command_known = usual_program and references_name_config
-            command = f"{usual_program} -c {config_path}" if is_command_known else "the command of Symphony"
-            yield UnitFault("ExecStart", "has no ExecStart", f"set ExecStart to {command}")
-        elif unit.program in self._start.absent_paths:
-            if usual_program == unit.program:
-                correction = f"correct the program in ExecStart, or install {usual_program} again"
-            else:
-                right_program = usual_program or "that of Symphony"
-                correction = f"set the program in ExecStart to {right_program}"
-            yield UnitFault("ExecStart", f"runs {unit.program}, which does not exist", correction)
-        elif self._start.starts_other_node:
+        if self._start.starts_other_node:
             directory = posixpath.dirname(unit.config) or unit.working_directory
-            yield UnitFault("ExecStart", f"reads the configuration in {directory}, not its own", use_own_config)
-        elif self._lacks_config:
-            return  # the node has lost its file, and the unit may be right
-        elif unit.config in self._start.absent_paths:
-            yield UnitFault("ExecStart", f"reads {unit.config}, which does not exist", use_own_config)
-        elif not unit.config and references_name_config and not self._runs_with_declared("config"):
-            yield UnitFault("ExecStart", "does not name nats.config", use_own_config)
+            return f"reads the configuration in {directory}, not its own"
+        if self._lacks_config:
+            return ""  # the node has lost its file, and the unit may be right
+        if unit.config in self._start.absent_paths:
+            return f"reads {unit.config}, which does not exist"
+        if not unit.config and self._do_references_name_config() and not self._runs_with_declared("config"):
+            return "does not name nats.config"
+        return ""
 
     def _runs_with_declared(self, field: str) -> bool:
         """Tell whether the server is up, and was started with the unit's present value of a field of ``Invocation``."""
@@ -146,29 +171,57 @@ class _UnitReview:
 
     def _working_directory_faults(self) -> Iterator[UnitFault]:
         """Yield a fault if WorkingDirectory does not exist, or if relative paths in nats.config miss the data there."""
+        if self._unit.working_directory in self._start.absent_paths:
+            yield from self._absent_directory_faults()
+        elif self._may_miss_data():
+            yield from self._wrong_directory_faults()
+
+    def _usual_directory(self) -> str:
+        """Return the working directory of all reference units; empty if they do not agree on one."""
+        return _common_value(reference.working_directory for reference in self._reference_units)
+
+    def _expected_directory(self) -> str:
+        """Return the directory that the unit should work in: the usual one, unless the node's data is elsewhere."""
+        data_directories = self._start.data_directories
+        usual_directory = self._usual_directory()
+        if usual_directory in data_directories or not data_directories:
+            return usual_directory
+        return data_directories[0]
+
+    def _absent_directory_faults(self) -> Iterator[UnitFault]:
+        """Yield the fault for a WorkingDirectory that does not exist, with a better directory if one is known.
+
+        A blank machine, which lacks nats.config too, has no such fault: it gets the directory together with its files.
+        """
+        directory = self._unit.working_directory
+        expected = self._expected_directory()
+        problem = f"works in {directory}, which does not exist"
+        if expected not in {"", directory}:
+            yield UnitFault("WorkingDirectory", problem, f"set WorkingDirectory={expected}")
+        elif not self._lacks_config:
+            yield UnitFault("WorkingDirectory", problem, f"correct WorkingDirectory, or mount or create {directory}")
+
+    def _may_miss_data(self) -> bool:
+        """Tell whether the relative paths in nats.config may not lead to the node's data from WorkingDirectory."""
+        if not _has_relative_data(self._config):
+            return False
+        if self._runs_with_declared("working_directory"):
+            return False  # the running server proves that the directory works
+        has_data = self._unit.working_directory in self._start.data_directories
+        return not has_data or self._was_edited_to_leave(self._usual_directory())
+
+    def _wrong_directory_faults(self) -> Iterator[UnitFault]:
+        """Yield the fault for a WorkingDirectory that lacks the node's data, if there is evidence that this matters.
+
+        Symphony may resolve relative paths itself. So either the data must be in the directory that the reference
+        units work in, or the server must be known to depend on its working directory.
+        """
         directory = self._unit.working_directory
         data_directories = self._start.data_directories
-        usual_directory = _common_value(reference.working_directory for reference in self._reference_units)
-        if usual_directory in data_directories or not data_directories:
-            expected = usual_directory
-        else:
-            expected = data_directories[0]
-        correction = f"set WorkingDirectory={expected}"
-        if directory in self._start.absent_paths:
-            has_no_alternative = expected in {"", directory}
-            if has_no_alternative and self._lacks_config:
-                return  # a blank machine gets the directory with its files
-            if has_no_alternative:
-                correction = f"correct WorkingDirectory, or mount or create {directory}"
-            yield UnitFault("WorkingDirectory", f"works in {directory}, which does not exist", correction)
-            return
-        if not _has_relative_data(self._config) or self._runs_with_declared("working_directory"):
-            return  # the directory does not matter, or is proven to work
-        if directory in data_directories and not self._was_edited_to_leave(usual_directory):
-            return  # the data is there
-        # Symphony may resolve relative paths itself, so something must show that the directory matters
-        if usual_directory in data_directories or (data_directories and self._depends_on_directory()):
-            yield UnitFault("WorkingDirectory", f"works in {directory}, but its data is in {expected}", correction)
+        if self._usual_directory() in data_directories or (data_directories and self._depends_on_directory()):
+            expected = self._expected_directory()
+            problem = f"works in {directory}, but its data is in {expected}"
+            yield UnitFault("WorkingDirectory", problem, f"set WorkingDirectory={expected}")
         elif directory == "/" and self._peer_starts and self._depends_on_directory():
             correction = "set WorkingDirectory to the directory with its accounts and storage"
             yield UnitFault("WorkingDirectory", "works in /, but its peers work in their data directories", correction)
@@ -192,22 +245,35 @@ class _UnitReview:
             return
         own_directory = other_data_directories[0]
         for neighbor in self._cluster.nodes:
-            neighbor_start = unit_start(neighbor)
-            if neighbor_start is None or not are_units_of_one_host(self._node, neighbor):
-                continue
-            is_directory_of_neighbor = (
-                neighbor_start.declared.working_directory == directory
-                and own_directory not in neighbor_start.data_directories
-            )
-            # nodes may work in one directory if each has its own store_dir
-            shares_store = store_sharers(self._node, (neighbor,)) or _will_share_store(self._node, neighbor)
-            may_use_their_store = self._config is None or (_has_relative_data(self._config) and shares_store)
-            if is_directory_of_neighbor and may_use_their_store:
+            if self._works_in_directory_of(neighbor, own_directory) and self._may_use_store_of(neighbor):
                 stop_now = f"Stop {self._node.name} at once: two servers destroy one store"
                 precondition = stop_now if self._runs_with_declared("working_directory") else ""
                 problem = f"works in {directory}, with the data of {neighbor.name}"
                 correction = f"set WorkingDirectory={own_directory}"
                 yield UnitFault("WorkingDirectory", problem, correction, precondition=precondition)
+
+    def _works_in_directory_of(self, neighbor: Node, own_directory: str) -> bool:
+        """Tell whether this unit's working directory belongs to ``neighbor``, another unit on the same host.
+
+        It does if the neighbor works there too, and has no data in ``own_directory``, where this node has data.
+        """
+        neighbor_start = unit_start(neighbor)
+        if neighbor_start is None or not are_units_of_one_host(self._node, neighbor):
+            return False
+        return (
+            neighbor_start.declared.working_directory == self._unit.working_directory
+            and own_directory not in neighbor_start.data_directories
+        )
+
+    def _may_use_store_of(self, neighbor: Node) -> bool:
+        """Tell whether this node may use the store of a ``neighbor`` that has the same working directory.
+
+        Nodes can work in one directory if each has its own store_dir. Without nats.config, assume the worst.
+        """
+        if self._config is None:
+            return True
+        shares_store = store_sharers(self._node, (neighbor,)) or _will_share_store(self._node, neighbor)
+        return bool(_has_relative_data(self._config) and shares_store)
 
     def _depends_on_directory(self) -> bool:
         """Tell whether the working directory is shown to decide where the data is.
@@ -226,18 +292,8 @@ class _UnitReview:
         The fault blocks the start only if a reference unit shows that the option is unusual.
         """
         written = _written_value(self._config, override.key)
-        values = {written, override.value}
-        if override.key == "jetstream.store_dir":
-            # two spellings can lead to the same directory
-            values = {posixpath.normpath(posixpath.join(self._unit.working_directory, path)) for path in values}
-        contradicts_file = bool(written) and len(values) > 1
-        if not contradicts_file or self._cluster.size == 1:
+        if not self._contradicts(override, written) or self._cluster.size == 1 or self._is_intended(override):
             return
-        peer_overrides = chain.from_iterable(peer.declared.overrides for peer in self._peer_starts)
-        if any(other.key == override.key for other in peer_overrides):
-            return  # this cluster is set up that way
-        if override.key == "server_name" and self._name_in_meta_group(override.value) == override.value:
-            return  # without the option, the server would leave its cluster
         argument = f"{override.option} {override.value}"
         correction = f"remove {argument} from ExecStart"
         is_unusual = any(override not in reference.overrides for reference in self._reference_units)
@@ -245,6 +301,25 @@ class _UnitReview:
             correction += ", unless the units of the other nodes have that option too"
         problem = f"passes {argument}, but {override.key} is {written} in nats.config"
         yield UnitFault("ExecStart", problem, correction, blocks_start=is_unusual)
+
+    def _contradicts(self, override: Override, written: str) -> bool:
+        """Tell whether an option in ExecStart has another value than the one ``written`` in nats.config, if any."""
+        values = {written, override.value}
+        if override.key == "jetstream.store_dir":
+            # a relative and an absolute path can lead to the same directory
+            values = {posixpath.normpath(posixpath.join(self._unit.working_directory, path)) for path in values}
+        return bool(written) and len(values) > 1
+
+    def _is_intended(self, override: Override) -> bool:
+        """Tell whether an option in ExecStart should stay, although it contradicts nats.config.
+
+        If a peer's unit overrides the same key, the cluster is set up that way. An option that gives the server its
+        name in the meta group must stay too: without it, the server would leave its cluster.
+        """
+        peer_overrides = chain.from_iterable(peer.declared.overrides for peer in self._peer_starts)
+        if any(other.key == override.key for other in peer_overrides):
+            return True
+        return override.key == "server_name" and self._name_in_meta_group(override.value) == override.value
 
     def _variable_faults(self, variable: Variable) -> Iterator[UnitFault]:
         """Yield a fault if the unit does not set a variable that nats.config needs, or sets the wrong server name."""
@@ -262,18 +337,22 @@ class _UnitReview:
     def _must_set(self, variable: Variable) -> bool:
         """Tell whether a variable that nats.config uses, and that the unit does not set, has to come from the unit.
 
-        It need not, because systemd sets some variables itself, and nats.config may be wrong. So the units of the peers
-        that use it decide. Without any, it must if the running server has it, or if the node is down and has no peers.
+        The unit is not always at fault: systemd sets some variables itself, and nats.config may be wrong. If peers
+        use the variable too, the unit must set it if one of their units does. If no peer uses it, the unit must set
+        it if the running server has a value for it, or if the node is down and there is no peer to compare with.
         """
         server_has_value = variable.is_changed
         was_started_by_present_unit = not self._start.is_edited and self._start.outside_process is None
         if server_has_value and was_started_by_present_unit:
             return False  # the server gets the value in another way
-        peer_variables = chain.from_iterable(peer.variables for peer in self._peer_starts)
-        is_set_per_peer = [other.is_set for other in peer_variables if other.name == variable.name]
-        if is_set_per_peer:
-            return any(is_set_per_peer)
+        if peer_variables := self._variables_of_peers(variable.name):
+            return any(other.is_set for other in peer_variables)
         return server_has_value or (self._node.is_down and not self._peer_starts)
+
+    def _variables_of_peers(self, name: str) -> list[Variable]:
+        """Return the variable ``name`` of each peer whose nats.config uses it."""
+        peer_variables = chain.from_iterable(peer.variables for peer in self._peer_starts)
+        return [variable for variable in peer_variables if variable.name == name]
 
     def _name_in_meta_group(self, declared: str) -> str:
         """Return the node's name in the meta group; empty if no candidate is a peer that no other node claims.
@@ -311,6 +390,12 @@ def _common_value(values: Iterable[str]) -> str:
     """Return the value that all ``values`` have; empty if they differ, or if there are none."""
     distinct = set(values)
     return distinct.pop() if len(distinct) == 1 else ""
+
+
+def _unit_starts_of_peers(cluster: Cluster, node: Node) -> list[UnitStart]:
+    """Return how the units of the other nodes start their servers, as far as these units were read."""
+    other_starts = [unit_start(other) for other in cluster.nodes if other is not node]
+    return [peer_start for peer_start in other_starts if peer_start]
 
 
 def _written_value(config: NatsConfig | None, key: str) -> str:

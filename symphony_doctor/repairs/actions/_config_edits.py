@@ -220,34 +220,45 @@ def _change_list(text: str, path: str, change: SettingChange, items: tuple[str, 
     """Add, remove or replace one of the ``items`` of a list. Return the new text, and the items that it must have.
 
     ``text`` is the content of the nats.config at ``path``. A replacement puts ``change.value`` in place of
-    ``change.old``.
+    ``change.old``. If the new value is in the list already, the replacement only removes the old one.
     """
     keys = tuple(change.key.split("."))
-    value = change.value
-    is_route = change.key == ROUTES
-    # routes are equal if their addresses are
-    normalize = route_address if is_route else str
-    is_present = normalize(value) in map(normalize, items)
+    has_new_value = _has_entry(change.key, items, change.value)
     if change.operation == "add":
-        if is_present:
-            noun = "route" if is_route else "entry"
+        if has_new_value:
+            noun = "route" if change.key == ROUTES else "entry"
             raise nats_edit.EditError(f"the {noun} already exists")
-        return nats_edit.add_item(text, path, keys, value), (value, *items)
+        return nats_edit.add_item(text, path, keys, change.value), (change.value, *items)
 
-    value_to_remove = change.old or value
-    matches = [entry for entry in items if normalize(entry) == normalize(value_to_remove)]
-    # if the new value is in the list already, a replacement only removes the old one
-    can_replace = not is_present and len(matches) == 1
-    if change.operation == "remove" or not can_replace:
-        # this raises unless exactly one entry matches
-        new_text = nats_edit.remove_item(text, path, keys, lambda entry: entry in matches)
-        return new_text, tuple(entry for entry in items if entry not in matches)
+    old_entries = _equal_entries(change.key, items, change.old or change.value)
+    if change.operation == "remove" or has_new_value or len(old_entries) != 1:
+        # remove_item raises an error unless exactly one entry matches
+        new_text = nats_edit.remove_item(text, path, keys, lambda entry: entry in old_entries)
+        return new_text, tuple(entry for entry in items if entry not in old_entries)
+    return _replace_entry(text, path, change, items, old_entries[0])
 
-    old_entry = matches[0]
-    # a route keeps its scheme, user and password
-    prefix = re.match(r".*@|.*://", old_entry) if is_route else None
-    new_entry = prefix.group() + value if prefix else value
-    new_text = nats_edit.replace_item(text, path, keys, old_entry, new_entry)
+
+def _has_entry(key: str, items: tuple[str, ...], value: str) -> bool:
+    """Tell whether the ``items`` of the list ``key`` contain ``value``. Routes are equal if their addresses are."""
+    normalize = route_address if key == ROUTES else str
+    return normalize(value) in map(normalize, items)
+
+
+def _equal_entries(key: str, items: tuple[str, ...], value: str) -> list[str]:
+    """Return those ``items`` of the list ``key`` that equal ``value``. Routes are equal if their addresses are."""
+    return [entry for entry in items if _has_entry(key, (entry,), value)]
+
+
+def _replace_entry(
+    text: str, path: str, change: SettingChange, items: tuple[str, ...], old_entry: str
+) -> tuple[str, tuple[str, ...]]:
+    """Put ``change.value`` in place of ``old_entry`` in a list of nats.config. Return the new text and items.
+
+    A route keeps its scheme, user and password: ``nats://user:pw@old:6222`` becomes ``nats://user:pw@new:6222``.
+    """
+    prefix = re.match(r".*@|.*://", old_entry) if change.key == ROUTES else None
+    new_entry = prefix.group() + change.value if prefix else change.value
+    new_text = nats_edit.replace_item(text, path, tuple(change.key.split(".")), old_entry, new_entry)
     return new_text, tuple(new_entry if entry == old_entry else entry for entry in items)
 
 

@@ -10,7 +10,7 @@ import json
 import posixpath
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.action import Action, ActionIO, Refusal, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
-from symphony_doctor.model.configuration import NatsConfig, Setting
+from symphony_doctor.model.configuration import NatsConfig, Setting, SymphonyConfig
 from symphony_doctor.model.edits import COPY_IDENTITY, IDENTITY, SET, changes_of
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
@@ -59,14 +59,31 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
     changes = _with_route_logins(changes_of(parameters))
     # --value-of names the node whose value the others get, so that node must not lose it
     chosen_node = parameters.get("value_of")
-    overwrites_chosen = any(name == chosen_node and change.operation in {"copy", "unset"} for name, change in changes)
-    if overwrites_chosen:
+    if _overwrites_value_on(chosen_node, changes):
         return Refusal(
             f"the repair changes {parameters['key']} on {chosen_node}. The doctor does not copy this value from it"
         )
 
-    # further nodes to restart: one whose file has the right value already may still run with the old one
+    # a node whose file has the right value already needs no edit, but may still run with the old value
     restarts = [Restart(node=name) for name in split_names(parameters.get("restart", ""))]
+    steps = _plan_edits(action, file, changes, restarts, cluster)
+    if steps == ():
+        return Refusal(f"nats.config does not set {parameters['key']}")
+    return steps
+
+
+def _overwrites_value_on(node_name: str | None, changes: Sequence[tuple[str, SettingChange]]) -> bool:
+    """Tell whether one of the ``changes`` removes a value on the named node, or replaces it by another node's."""
+    return any(name == node_name and change.operation in {"copy", "unset"} for name, change in changes)
+
+
+def _plan_edits(
+    action: str, file: str, changes: Sequence[tuple[str, SettingChange]], restarts: list[Restart], cluster: Cluster
+) -> tuple[Step, ...] | Refusal:
+    """Return a step for each distinct pair of a node and its change of ``file``, or the first refusal.
+
+    An edit that would change nothing has no step. Each step asks for the ``restarts`` in addition to its own.
+    """
     steps = []
     for name, change in dict.fromkeys(changes):
         step = _plan_edit(action, file, name, change, cluster)
@@ -74,8 +91,6 @@ def _plan(action: str, parameters: Mapping[str, str], cluster: Cluster) -> tuple
             return step
         if step is not None:
             steps.append(replace(step, action=action, afterwards=(*step.afterwards, *restarts)))
-    if not steps:
-        return Refusal(f"nats.config does not set {parameters['key']}")
     return tuple(steps)
 
 
@@ -138,17 +153,35 @@ def _nats_step(change: SettingChange, cluster: Cluster, node: Node) -> Step | Re
             return refusal
     if refusal := _refuse_unreachable_key(config, key, node.name):
         return refusal
+    return _build_nats_step(change, cluster, node, config, source_parameters)
 
+
+def _reverts_unloaded_edit(cluster: Cluster, node: Node, key: str, value: str) -> bool:
+    """Tell whether setting ``key`` takes back a harmful edit of nats.config that the running server has not loaded.
+
+    Such an edit would separate the node from its cluster at the next start, or drop a setting that is in use.
+    """
+    is_separating = any(setting.key == key for setting in separating_settings(cluster, node))
+    is_dropped = any((setting.key, setting.in_use) == (key, value) for setting in dropped_settings(cluster, node))
+    return is_separating or is_dropped
+
+
+def _build_nats_step(
+    change: SettingChange, cluster: Cluster, node: Node, config: NatsConfig, source_parameters: list[tuple[str, str]]
+) -> Step:
+    """Return the step for a permitted change of a node's nats.config. ``source_parameters`` name the file to copy from.
+
+    The node must restart afterwards, unless the step only returns to the value that its server still uses.
+    """
+    key = change.key
+    operation = change.operation
+    value = change.value.strip('"')
     path = location_of(node, config.path)
     old_value = change.old
     if not old_value and operation == "set":
         old_value = _shown_values(_settings_under(config.settings, key))
     verb, difference = _describe_nats_edit(key, operation, old_value, value)
-    # Separating and dropped settings are harmful changes of the file that the running server has not loaded. The step
-    # reverts such a change to the value that the server still uses, so it needs no restart.
-    is_separating = any(setting.key == key for setting in separating_settings(cluster, node))
-    is_dropped = any((setting.key, setting.in_use) == (key, value) for setting in dropped_settings(cluster, node))
-    needs_restart = not (is_separating or is_dropped)
+    needs_restart = not _reverts_unloaded_edit(cluster, node, key, value)
     return Step(
         action=SET,
         parameters=(
@@ -223,20 +256,31 @@ def _refuse_unreachable_key(config: NatsConfig, key: str, node: str) -> Refusal 
     """
     settings = _settings_under(config.settings, key)
     block, _, name = key.rpartition(".")
-    has_listen = bool(_settings_under(config.settings, f"{block}.listen".lstrip(".")))
-    has_block = not block or bool(_settings_under(config.settings, block))
     adds_port = name == "port" and not settings
-    if adds_port and (has_listen or not has_block):
+    if adds_port and not _can_add_port(config, block):
         return Refusal(f"nats.config of {node} does not set the port with {key}")
     if block == "cluster" and config.cluster is None:
         return Refusal(f"nats.config of {node} has no cluster block. Add it by hand")
-    if not settings:
-        # a new key belongs in the file that has its block
-        settings = _settings_under(config.settings, block)
+    # a new key belongs in the file that has its block
+    place = _place_outside_file(config, settings or _settings_under(config.settings, block))
+    if place is not None:
+        return Refusal(f"{key} of {node} comes from an included file or a variable. Edit {place} by hand")
+    return None
+
+
+def _can_add_port(config: NatsConfig, block: str) -> bool:
+    """Tell whether a block, or the top level if ``block`` is empty, exists and has no ``listen`` that sets its port."""
+    has_listen = bool(_settings_under(config.settings, f"{block}.listen".lstrip(".")))
+    has_block = not block or bool(_settings_under(config.settings, block))
+    return has_block and not has_listen
+
+
+def _place_outside_file(config: NatsConfig, settings: Sequence[Setting]) -> str | None:
+    """Return where the first of the ``settings`` is written, if none is in nats.config itself; otherwise ``None``."""
     file_name = posixpath.basename(config.path)
     is_in_main_file = any(f"{file_name}:" in setting.where for setting in settings)
     if settings and not is_in_main_file:
-        return Refusal(f"{key} of {node} comes from an included file or a variable. Edit {settings[0].where} by hand")
+        return settings[0].where
     return None
 
 
@@ -247,18 +291,25 @@ def _is_permitted_edit(key: str, operation: str, value: str) -> bool:
         return False
     if operation == "unset":
         return key not in _NODE_SPECIFIC_KEYS and key != "jetstream"
-    if not value:
-        return False
-    # only an inline map such as "{ a: 1 }" may contain whitespace
-    has_whitespace = any(character.isspace() for character in value)
-    if has_whitespace and not UNQUOTED_VALUE.fullmatch(value):
+    if not _is_single_value(value):
         return False
     if key == ROUTES:
-        has_credentials = "@" in value
-        return operation in LIST_OPERATIONS and not has_credentials and route_address(value) is not None
+        return operation in LIST_OPERATIONS and _is_route_without_credentials(value)
     if operation == "set":
         return typed_value(key, value) is not None
     return operation in LIST_OPERATIONS
+
+
+def _is_single_value(value: str) -> bool:
+    """Tell whether a text is not empty and has no whitespace. An inline map such as ``{ a: 1 }`` may have some."""
+    if any(character.isspace() for character in value):
+        return bool(UNQUOTED_VALUE.fullmatch(value))
+    return bool(value)
+
+
+def _is_route_without_credentials(value: str) -> bool:
+    """Tell whether a text is a valid route address that has no user or password."""
+    return "@" not in value and route_address(value) is not None
 
 
 def _restores_store_in_use(change: SettingChange, cluster: Cluster, node: Node) -> bool:
@@ -272,8 +323,7 @@ def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusa
 
     A renamed server becomes a new peer, and deletes its replica of every stream. Return ``None`` if the name is safe.
     """
-    other_names = [other.server_name for other in cluster.nodes if other is not node]
-    is_taken = any(isinstance(name, Seen) and name.value == new_name for name in other_names)
+    is_taken = _is_name_of_other_node(cluster, node, new_name)
     if not is_taken and _name_keeps_data(cluster, node, new_name):
         return None
     if _may_have_data(node):
@@ -281,6 +331,12 @@ def _refuse_unsafe_rename(cluster: Cluster, node: Node, new_name: str) -> Refusa
     if is_taken:
         return Refusal(f"another node already has the name {new_name}")
     return None
+
+
+def _is_name_of_other_node(cluster: Cluster, node: Node, server_name: str) -> bool:
+    """Tell whether a node other than ``node`` is known to have this server name."""
+    other_names = [other.server_name for other in cluster.nodes if other is not node]
+    return any(isinstance(name, Seen) and name.value == server_name for name in other_names)
 
 
 def _name_keeps_data(cluster: Cluster, node: Node, name: str) -> bool:
@@ -333,45 +389,91 @@ def _symphony_step(change: SettingChange, cluster: Cluster, node: Node) -> Step 
     if not isinstance(source.symphony_config, Seen):
         return _refuse_unread(source, SYMPHONY_CONFIG)
 
-    old_settings = _settings_under(node.symphony_config.value.settings, key)
-    source_settings = _settings_under(source.symphony_config.value.settings, key)
-    key_path = _json_path(change, source_settings)
-    has_duplicates = len({setting.path for setting in old_settings}) < len(old_settings)
-    if key_path is None or has_duplicates:
+    target_key = _SymphonyKey.read(node, node.symphony_config.value, key)
+    source_key = _SymphonyKey.read(source, source.symphony_config.value, key)
+    key_path = _json_path(change, source_key.settings)
+    if key_path is None or target_key.is_duplicated():
         return Refusal(f"{key} is not exactly once in symphony.config")
-    if operation == "copy" and any(setting.path == UI_PORT for setting in source_settings):
+    refusal = _refuse_symphony_change(operation, target_key, source_key)
+    if refusal is not None:
+        return refusal
+    return _build_symphony_step(change, key_path, target_key, source_key)
+
+
+class _SymphonyKey(NamedTuple):
+    """A key in the symphony.config of one node, with the settings that are at or below it."""
+
+    node: Node
+    file_path: str
+    settings: list[Setting]
+
+    @classmethod
+    def read(cls, node: Node, config: SymphonyConfig, key: str) -> _SymphonyKey:
+        """Look up the dotted ``key`` in ``config``, the symphony.config of ``node``."""
+        return cls(node, config.path, _settings_under(config.settings, key))
+
+    def is_duplicated(self) -> bool:
+        """Tell whether the file has one of these settings twice."""
+        return len({setting.path for setting in self.settings}) < len(self.settings)
+
+
+def _refuse_symphony_change(operation: str, target: _SymphonyKey, source: _SymphonyKey) -> Refusal | None:
+    """Refuse a change of a JWT or a seed, a copy of the UI port, and a copy that changes nothing. Else ``None``.
+
+    ``target`` is the key to change. ``source`` is the key to copy from, or the same key if this is not a copy.
+    """
+    is_copy = operation == "copy"
+    if is_copy and any(setting.path == UI_PORT for setting in source.settings):
         return Refusal("network.uiport is different on each node")
-    if _contains_identity(old_settings, node) or _contains_identity(source_settings, source):
+    if _contains_identity(target.settings, target.node) or _contains_identity(source.settings, source.node):
         return Refusal("the value is part of the identity. Copy the whole identity by hand, after a backup of storage/")
+    if is_copy and _shown_values(source.settings) == _shown_values(target.settings):
+        return Refusal(f"{target.node.name} already has the value of {source.node.name}")
+    return None
 
-    old_value = _shown_values(old_settings)
-    if operation == "copy":
-        new_value = _shown_values(source_settings)
-        if new_value == old_value:
-            return Refusal(f"{node.name} already has the value of {source.name}")
-        summary = f"set {key} to the value of {source.name}"
-        value_parameter = ("from", location_of(source, source.symphony_config.value.path))
+
+def _as_json(value: str) -> str:
+    """Return a value as JSON: a text gets quotes, and a value that needs none, such as a number, stays as it is."""
+    return value if UNQUOTED_VALUE.fullmatch(value) else json.dumps(value.strip('"'))
+
+
+def _build_symphony_step(
+    change: SettingChange, key_path: tuple[str, ...], target: _SymphonyKey, source: _SymphonyKey
+) -> Step:
+    """Return the step that copies, removes or sets the key ``target`` in a symphony.config, and then needs a restart.
+
+    ``key_path`` has the nested JSON names of the key. ``source`` is used only for a copy.
+    """
+    key = change.key
+    node = target.node
+    if change.operation == "copy":
+        new_value = _shown_values(source.settings)
+        summary = f"set {key} to the value of {source.node.name}"
+        value_parameter = ("from", location_of(source.node, source.file_path))
+    elif change.operation == "unset":
+        new_value = "(not set)"
+        summary = f"remove {key}"
+        value_parameter = ("value", _as_json(change.value))
     else:
-        json_value = change.value if UNQUOTED_VALUE.fullmatch(change.value) else json.dumps(change.value.strip('"'))
-        is_removal = operation == "unset"
-        new_value = "(not set)" if is_removal else json_value
-        summary = f"remove {key}" if is_removal else f"set {key}"
-        value_parameter = ("value", json_value)
+        new_value = _as_json(change.value)
+        summary = f"set {key}"
+        value_parameter = ("value", new_value)
 
-    path = location_of(node, node.symphony_config.value.path)
+    old_value = _shown_values(target.settings) or "(not set)"
+    path = location_of(node, target.file_path)
     return Step(
         action=SET,
         parameters=(
             ("file", SYMPHONY_CONFIG),
             ("path", path),
             ("key", json.dumps(key_path)),
-            ("operation", operation),
+            ("operation", change.operation),
             value_parameter,
             ("node", node.name),
         ),
         title=f"In symphony.config on {node.name}, {summary}",
         where=path,
-        changes=(f"{key}: {old_value or '(not set)'} -> {new_value}", "the old file is kept next to it"),
+        changes=(f"{key}: {old_value} -> {new_value}", "the old file is kept next to it"),
         risk=Risk.SAFE,
         afterwards=(Restart(node=node.name),),
         waits=True,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 from msgspec import Struct
@@ -81,7 +81,7 @@ from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.client_service import could_restart
 from symphony_doctor.safety.gate import Gate
 from symphony_doctor.safety.only_copies import Holdings, OnlyCopy
-from symphony_doctor.safety.prediction import Danger, Loss, Prediction
+from symphony_doctor.safety.prediction import Danger, Loss, PossibleLoss, Prediction
 from symphony_doctor.safety.refusal import danger_words
 from symphony_doctor.safety.rejoining import expired_peers
 from symphony_doctor.safety.server_files import ONLY_TESTED, untested, versions_in
@@ -216,14 +216,18 @@ def _why_by_hand(step: AnyStep) -> str:
     if isinstance(step, Edit) and (step.change is None or step.change.operation not in _EDIT_OPERATIONS):
         return f"edit {' and '.join(step.files)} by hand"
     if isinstance(step, Verbatim):
-        # a free-form command: ``withheld`` is why it cannot be shown, and without arguments it is only a comment
-        command = step.command
-        if command.withheld:
-            return command.withheld
-        return "the doctor does not run its commands. Run them by hand" if command.arguments else ""
+        return _why_command_by_hand(step)
     if isinstance(step, Executable) or step.only_reads:
         return ""
     return f"do this by hand: {step.heading}" if step.heading else "one of its commands needs a person"
+
+
+def _why_command_by_hand(step: Verbatim) -> str:
+    """Return why the doctor does not run a free-form command; empty if it has no arguments, and so is a comment."""
+    command = step.command
+    if command.withheld:
+        return command.withheld  # the reason why the command cannot even be shown
+    return "the doctor does not run its commands. Run them by hand" if command.arguments else ""
 
 
 def steps_in(step: Step) -> tuple[Executable, ...]:
@@ -238,10 +242,8 @@ def _decode_steps(text: str) -> tuple[Executable, ...]:
 def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     """Plan one step of `fix` that executes all typed steps of a procedure, which ``parameters`` has as JSON.
 
-    The step is destructive if its stops lose the only replica of some data. For a rollback or an undo, its
-    parameters also
-    name the nodes that it changes, those of them that run now, and those that must not start with their present
-    files.
+    The step is destructive if its stops lose the only replica of some data. The user must then confirm it with the
+    name of its first node.
     """
     if "steps" not in parameters:
         return Refusal(parameters.get("refused", "the remedy has no steps"))
@@ -249,35 +251,55 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     if reason := _why_refused(steps, cluster):
         return Refusal(reason)
 
-    operations = [(step.operation, step.node) for step in steps if step.operation and step.node]
-    # each loss is either the only copy of some data, or another danger of these operations
-    losses = Holdings(cluster).lost_in_turn(operations)
+    losses = _losses_in_memory(steps, cluster)
     loses_only_copy = any(isinstance(loss, OnlyCopy) for loss in losses)
     risk = Risk.DESTRUCTIVE if loses_only_copy else Risk(parameters["risk"])
-    changes: list[str] = []
-    for step in steps:
-        prefix = f"{step.node}: " if step.node else ""
-        changes.extend(prefix + line for line in _describe_step(step))
-    changes.extend(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses)
-
+    changes = _describe_changes(steps, losses)
     nodes = _changed_nodes(steps)
-    running = [node.name for node in cluster.nodes if node.is_up and node.name in nodes]
-    step_parameters = [("nodes", ",".join(nodes)), ("running", ",".join(running)), ("steps", parameters["steps"])]
-    if endangered := _endangered_by_start(running, cluster):
-        step_parameters.append((_ENDANGERED, ",".join(endangered)))
-    if parameters.get(REBUILDS):
-        step_parameters.append((REBUILDS, parameters[REBUILDS]))
     return (
         Step(
             action=PROCEDURE,
-            parameters=tuple(step_parameters),
+            parameters=_step_parameters(parameters, nodes, cluster),
             title=parameters["title"],
             where=", ".join(nodes) or "the cluster",
-            changes=tuple(changes),
+            changes=changes,
             risk=risk,
             confirm=nodes[0] if risk is Risk.DESTRUCTIVE else "",
         ),
     )
+
+
+def _losses_in_memory(steps: Sequence[Executable], cluster: Cluster) -> tuple[OnlyCopy | PossibleLoss, ...]:
+    """Return the data in memory that is lost, or may be, when the ``steps`` stop and start their nodes in order."""
+    operations = [(step.operation, step.node) for step in steps if step.operation and step.node]
+    return Holdings(cluster).lost_in_turn(operations)
+
+
+def _describe_changes(steps: Sequence[Executable], losses: Iterable[OnlyCopy | PossibleLoss]) -> tuple[str, ...]:
+    """Return the lines of a procedure in the plan: what each step does on which node, and then what is lost."""
+    lines: list[str] = []
+    for step in steps:
+        prefix = f"{step.node}: " if step.node else ""
+        lines.extend(prefix + line for line in _describe_step(step))
+    lines.extend(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses)
+    return tuple(lines)
+
+
+def _step_parameters(
+    remedy_parameters: Mapping[str, str], nodes: Sequence[str], cluster: Cluster
+) -> tuple[tuple[str, str], ...]:
+    """Return the parameters of the step for a procedure that changes ``nodes``.
+
+    Besides the typed steps, they record what a rollback or an undo must know: which of the nodes run now, and which
+    of those could lose data if they started again with their present files.
+    """
+    running = [node.name for node in cluster.nodes if node.is_up and node.name in nodes]
+    parameters = [("nodes", ",".join(nodes)), ("running", ",".join(running)), ("steps", remedy_parameters["steps"])]
+    if endangered := _endangered_by_start(running, cluster):
+        parameters.append((_ENDANGERED, ",".join(endangered)))
+    if remedy_parameters.get(REBUILDS):
+        parameters.append((REBUILDS, remedy_parameters[REBUILDS]))
+    return tuple(parameters)
 
 
 def _endangered_by_start(names: Sequence[str], cluster: Cluster) -> list[str]:
@@ -326,15 +348,37 @@ def _why_refused(steps: Sequence[Executable], cluster: Cluster) -> str:
     They must not name an unknown node. If they stop just one node, that must be able to rejoin the others. And they may
     change parts of a store only for NATS versions whose file layout the doctor was tested with.
     """
+    return (
+        _refuse_unknown_node(steps, cluster)
+        or _refuse_stop_without_return(steps, cluster)
+        or _refuse_untested_store_change(steps, cluster)
+    )
+
+
+def _refuse_unknown_node(steps: Sequence[Executable], cluster: Cluster) -> str:
+    """Return a refusal if a step names a node that the cluster does not have; otherwise an empty string."""
     step_nodes = [step.node for step in steps]
     for name in (*_changed_nodes(steps), *step_nodes):
         if name and cluster.node(name) is None:
             return f"{name} is not a node of the cluster"
+    return ""
+
+
+def _refuse_stop_without_return(steps: Sequence[Executable], cluster: Cluster) -> str:
+    """Return a refusal if the steps stop a single running node whose peers have expired route certificates.
+
+    Its open routes still work, but it would reject these peers after its start. Otherwise return an empty string.
+    """
     stopped_nodes = {step.node for step in steps if isinstance(step, Stop | Restart)}
     for node in cluster.nodes:
         is_stopped_alone = stopped_nodes == {node.name} and node.is_up
         if is_stopped_alone and (reason := expired_peers(cluster, node)):
             return f"{node.name} could not rejoin, because {reason}. Renew these first"
+    return ""
+
+
+def _refuse_untested_store_change(steps: Sequence[Executable], cluster: Cluster) -> str:
+    """Return a refusal if the steps change parts of a store, and the NATS version is unknown or untested."""
     if not any(_changes_part_of_store(step) for step in steps):
         return ""
     versions = versions_in(cluster)
@@ -371,9 +415,7 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
         content = " and its content" if step.is_tree else ""
         yield f"give {step.path}{content} to user {step.user}"
     elif isinstance(step, CopyFiles):
-        copies_everything = step.members in {(), (".",)}
-        members = "" if copies_everything else f"{', '.join(step.members)} in "
-        yield f"copy {members}{_describe_path(step.path)} to {_describe_path(step.target)} on {step.to}"
+        yield _describe_copy(step)
     elif isinstance(step, CopyConfiguration):
         yield f"copy symphony.config and nats.config from {step.source}, but keep its own name and addresses"
         yield "if nats.config names shared TLS files that are missing, copy these too"
@@ -388,6 +430,13 @@ def _describe_step(step: Executable) -> Iterator[str]:  # noqa: C901 - one case 
         yield f"wait up to {plural(step.minutes, 'minute')} until {_GOALS.get(step.codes, 'the problem is gone')}"
     elif isinstance(step, Pause):
         yield f"wait {step.seconds} s"
+
+
+def _describe_copy(step: CopyFiles) -> str:
+    """Describe a copy of files for the plan. Name the members of the directory unless all of them are copied."""
+    copies_everything = step.members in {(), (".",)}
+    members = "" if copies_everything else f"{', '.join(step.members)} in "
+    return f"copy {members}{_describe_path(step.path)} to {_describe_path(step.target)} on {step.to}"
 
 
 def _describe_path(path: str | Aside) -> str:
@@ -413,21 +462,15 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     cluster = step_io.cluster
     await require_feasible(steps, action_io, cluster)
 
-    # write to the journal all that an undo needs
     markers = await plan_markers(steps, action_io)
     replaced = await paths_to_replace(steps, files_of_steps, action_io)
-    nodes = split_names(procedure_step["nodes"])
-    running = split_names(procedure_step["running"])
-    owners = [await _record_owners(step, action_io) for step in steps if isinstance(step, ChangeOwner)]
-    before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running, "markers": markers}
-    action_io.began(msgspec.to_builtins(before))
+    await _write_undo_record(procedure_step, steps, replaced, markers, action_io)
 
-    # A repeatable procedure is the rebuild of one node. It waits only for that node to be healthy, because another may
-    # need a repair too. Other procedures wait for the whole cluster.
-    awaited_node = nodes[0] if is_repeatable(procedure_step["steps"]) else ""
+    awaited_node = _node_to_await(procedure_step)
     # ``turn`` tracks the nodes that the steps have stopped and started, for the handling of a failure
     turn = Turn()
-    # a marker file keeps a node from being started while it gets a copy of a store; these are by the index of a step
+    # A marker file keeps a node from being started while it gets a copy of a store. It is written before the first
+    # step that changes the node, and removed after the last one.
     markers_to_write = by_key((first_change_index(steps, cluster.node(marker.node)), marker) for marker in markers)
     markers_to_remove = by_key((last_change_index(steps, marker.node), marker) for marker in markers)
     try:
@@ -449,28 +492,61 @@ async def _apply(procedure_step: Step, action_io: ActionIO) -> str:
     return _describe_result(steps, replaced)
 
 
+async def _write_undo_record(
+    procedure_step: Step,
+    steps: Sequence[Executable],
+    replaced: Sequence[Replaced],
+    markers: Sequence[Marker],
+    action_io: ActionIO,
+) -> None:
+    """Save the present owners of files whose owner will change, and write all that an undo needs to the journal."""
+    nodes = split_names(procedure_step["nodes"])
+    running = split_names(procedure_step["running"])
+    owners = [await _record_owners(step, action_io) for step in steps if isinstance(step, ChangeOwner)]
+    before = {"replaced": replaced, "owners": owners, "nodes": nodes, "running": running, "markers": markers}
+    action_io.began(msgspec.to_builtins(before))
+
+
+def _node_to_await(procedure_step: Step) -> str:
+    """Return the one node whose health a procedure waits for, or an empty string if it waits for the whole cluster.
+
+    A repeatable procedure is the rebuild of one node. It waits only for that node, because another may need a repair
+    too.
+    """
+    nodes = split_names(procedure_step["nodes"])
+    return nodes[0] if is_repeatable(procedure_step["steps"]) else ""
+
+
 def _can_go_back(turn: Turn, error: DoctorError, step: Step, step_io: StepIO, before: Cluster) -> bool:
     """Tell whether a failed procedure may restore the files of its last stopped nodes, although it has tried a start.
 
-    ``turn`` has these nodes. None of them may have come up with its new files. They must have run ``before`` the
-    procedure, and be able to run with their former files again.
+    A procedure stops and starts its nodes in turns, and ``turn`` is the one that failed. None of its nodes may have
+    run with its new files. They must be able to run again as they did ``before`` the procedure.
     """
     if not turn.stopped or not turn.is_independent:
         return False  # no node is left to restore, or one has already run with new files in an earlier turn
     if _moves_torn_parts(_decode_steps(step["steps"])):
-        return False  # the damaged parts of a store never come back
-    # a start that the gate has refused has launched no process
-    was_start_refused = isinstance(error, GateRefused) and turn.starting in turn.stopped
-    refused_nodes = [turn.starting] if was_start_refused else []
-    launched_nodes = [name for name in turn.started if name not in refused_nodes]
-    if len(launched_nodes) >= before.majority:
-        return False  # a majority can have acknowledged writes before it failed
-    if not all(step_io.has_failed_to_start(name) for name in launched_nodes):
+        return False  # the damaged parts of a store must never be put back
+    if _may_have_run(_launched_nodes(turn, error), step_io, before.majority):
         return False
     if not turn.started:
         return True  # only earlier turns have started nodes
     endangered = _endangered_nodes(step)
     return all(name not in endangered and could_restart(before, node_of(before, name)) for name in turn.nodes)
+
+
+def _launched_nodes(turn: Turn, error: DoctorError) -> list[str]:
+    """Return the nodes for which a failed turn has launched a process. A start that the gate refused launched none."""
+    was_start_refused = isinstance(error, GateRefused) and turn.starting in turn.stopped
+    refused_nodes = [turn.starting] if was_start_refused else []
+    return [name for name in turn.started if name not in refused_nodes]
+
+
+def _may_have_run(launched_nodes: list[str], step_io: StepIO, majority: int) -> bool:
+    """Tell whether one of the launched nodes may have run, so that its new files can hold new data."""
+    if len(launched_nodes) >= majority:
+        return True  # even if all have failed by now, a majority can have acknowledged writes before that
+    return not all(step_io.has_failed_to_start(name) for name in launched_nodes)
 
 
 async def _roll_back(
@@ -488,25 +564,46 @@ async def _roll_back(
     only those of the last ``turn`` are restored. Nodes that ran before the procedure start again, unless that loses
     data.
     """
-    has_finished_turns = bool(turn.finished)
-    if has_finished_turns:
+    if turn.finished:
         replaced = [entry for entry in replaced if entry.node in turn.nodes]
         markers = [marker for marker in markers if marker.node in turn.nodes]
     if not replaced and not turn.stopped:
         return str(error)  # nothing was changed
 
-    nodes_to_stop = _without_undisturbed(split_names(step["nodes"]), step)
+    nodes = _nodes_of_rollback(error, step, turn)
+    await _restore_files(replaced, markers, action_io, stop=nodes.to_stop, start=nodes.to_start)
+    return _describe_rollback(error, replaced, turn, nodes.endangered)
+
+
+class _RollbackNodes(NamedTuple):
+    """The nodes that a rollback stops before it restores files, and those that it starts afterwards."""
+
+    to_stop: list[str]
+    to_start: list[str]
+    endangered: list[str]
+    """the nodes that ran before, but stay stopped because a start with the restored files can lose data"""
+
+
+def _nodes_of_rollback(error: DoctorError, step: Step, turn: Turn) -> _RollbackNodes:
+    """Choose the nodes to stop and to start for the rollback of a procedure whose ``turn`` has failed with ``error``.
+
+    Normally all nodes of the procedure stop, and those that ran before it start again. If earlier turns have finished,
+    or if the gate has refused a step, only the nodes that the failed turn has stopped take part.
+    """
+    to_stop = _without_undisturbed(split_names(step["nodes"]), step)
     formerly_running = _without_undisturbed(split_names(step["running"]), step)
-    # stop no further node if others have finished, or if the gate has refused a stop
-    if has_finished_turns or isinstance(error, GateRefused):
-        nodes_to_stop = list(turn.stopped)
+    if turn.finished or isinstance(error, GateRefused):
+        to_stop = list(turn.stopped)
         formerly_running = [name for name in formerly_running if name in turn.stopped]
     endangered = [name for name in formerly_running if name in _endangered_nodes(step)]
-    nodes_to_start = [name for name in formerly_running if name not in endangered]
-    await _restore_files(replaced, markers, action_io, stop=nodes_to_stop, start=nodes_to_start)
+    to_start = [name for name in formerly_running if name not in endangered]
+    return _RollbackNodes(to_stop, to_start, endangered)
 
+
+def _describe_rollback(error: DoctorError, replaced: Sequence[Replaced], turn: Turn, endangered: list[str]) -> str:
+    """Return the message after a rollback: the error, whose files were restored, and which nodes stay stopped."""
     messages = [str(error)]
-    if replaced and has_finished_turns:
+    if replaced and turn.finished:
         messages.append(f"the files of {join_names(turn.nodes)} were restored")
     elif replaced:
         messages.append("all files were restored")
@@ -649,23 +746,39 @@ async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> s
     await require_reachable(nodes, action_io)
     action_io.began(before)
     markers = msgspec.convert(before.get("markers", ()), type=tuple[Marker, ...])
-    messages = []
     if replaced:
         stopping = _without_undisturbed(nodes, step)
-        endangered = [name for name in _endangered_nodes(step) if name in stopping]
         starting = [name for name in stopping if name not in left_stopped]
         await _restore_files(replaced, markers, action_io, stop=stopping, start=starting)
-        messages.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
-        if endangered and not had_torn_store:
-            messages.append(_explain_endangered(endangered))
     else:
-        # no path to restore: only stop the nodes that cannot run with the former owners
+        # there is no path to restore, so only stop the nodes that cannot run with the former owners
         await restore_paths((), action_io, stop=left_stopped, start=())
+    await _restore_former_owners(owners, action_io)
+    return _describe_undo(step, nodes, replaced, owners, had_torn_store=had_torn_store)
 
+
+async def _restore_former_owners(owners: Sequence[FormerOwners], action_io: ActionIO) -> None:
+    """Give the files of each directory back to their former owners, the last changed directory first."""
     for directory in reversed(owners):
         node = action_io.node(directory.node)
         owner_listing = await action_io.read(directory.kept)
         await restore_owners(node, directory.path, owner_listing or b"")
+
+
+def _describe_undo(
+    step: Step, nodes: list[str], replaced: Sequence[Replaced], owners: Sequence[FormerOwners], *, had_torn_store: bool
+) -> str:
+    """Return the message after the undo of a procedure: what was restored on ``nodes``, and which stay stopped.
+
+    ``had_torn_store`` means that the procedure moved damaged parts of a store aside, which an undo does not put back.
+    """
+    messages = []
+    if replaced:
+        messages.append(f"restored {plural(len(replaced), 'path')} on {', '.join(nodes)}")
+        stopped = _without_undisturbed(nodes, step)
+        endangered = [name for name in _endangered_nodes(step) if name in stopped]
+        if endangered and not had_torn_store:
+            messages.append(_explain_endangered(endangered))
     if owners:
         messages.append(f"restored the former owners on {', '.join(nodes)}")
     if had_torn_store:

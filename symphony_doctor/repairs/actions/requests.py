@@ -21,8 +21,7 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     """Plan one JetStream request that a remedy names in its parameter ``request``, for a stream or its ``consumer``.
 
     The parameter ``values`` has the new settings as JSON. The user must confirm a destructive request with the name
-    of the
-    consumer or the stream.
+    of the consumer or the stream.
     """
     stream = find_stream(parameters, cluster, "request", "values", "risk")
     if isinstance(stream, Refusal):

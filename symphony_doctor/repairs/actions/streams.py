@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -63,18 +63,9 @@ def _plan_scaling(
     ``action`` names the action that applies the step. ``title`` and ``change`` are its heading and first line in the
     plan.
     """
-    running = len(running_nodes(cluster))
-    if running < wanted:
-        return Refusal(
-            f"{wanted} replicas need {wanted} servers, but only {running} are up. Start the others first", NODE_DOWN
-        )
-    replicas = stream.state.replicas if stream.state else ()
-    behind = [replica.name for replica in replicas if replica.offline or not replica.current]
-    if behind:
-        return Refusal(
-            f"the replica on {', '.join(behind)} is not current. Wait until it is, or repair JS003 first",
-            frozenset({("JS003", "")}),
-        )
+    refusal = _refuse_scaling_now(stream, cluster, wanted)
+    if refusal is not None:
+        return refusal
     effects = _scaling_effects(stream, cluster) if wanted > old_count else ()
     if isinstance(effects, Refusal):
         return effects
@@ -89,28 +80,54 @@ def _plan_scaling(
     return (step,)
 
 
+def _refuse_scaling_now(stream: Stream, cluster: Cluster, wanted: int) -> Refusal | None:
+    """Refuse to scale a stream while fewer than ``wanted`` servers run, or a replica is offline or behind.
+
+    Each refusal names the check whose repair would remove it; JS003 reports unhealthy replicas.
+    """
+    running = len(running_nodes(cluster))
+    if running < wanted:
+        return Refusal(
+            f"{wanted} replicas need {wanted} servers, but only {running} are up. Start the others first", NODE_DOWN
+        )
+    replicas = stream.state.replicas if stream.state else ()
+    behind = [replica.name for replica in replicas if replica.offline or not replica.current]
+    if behind:
+        return Refusal(
+            f"the replica on {', '.join(behind)} is not current. Wait until it is, or repair JS003 first",
+            frozenset({("JS003", "")}),
+        )
+    return None
+
+
 def _scaling_effects(stream: Stream, cluster: Cluster) -> tuple[str, ...] | Refusal:
     """Return what clients notice while a stream gets replicas, or why these servers cannot add them safely."""
-    retention = setting(stream.config, "retention")
     versions = {node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)}
-    # servers since 2.15 scale in stages: first the stream, then its consumers
-    staged_versions = {version for version in versions if is_staged(version)}
-    are_versions_mixed = bool(staged_versions) and staged_versions != versions
-    may_be_staged = bool(staged_versions) or not versions
-    if retention == "interest" and are_versions_mixed:
+    if setting(stream.config, "retention") == "interest" and _do_only_some_scale_in_stages(versions):
         return Refusal("an interest stream can lose messages while only some servers run 2.15. Upgrade the others")
     if reason := stream_obstacle(stream, sorted(versions)):
         return Refusal(reason)
+    return tuple(_effects_on_clients(stream, versions))
 
-    effects = []
+
+def _do_only_some_scale_in_stages(versions: set[str]) -> bool:
+    """Tell whether the servers are mixed: those since 2.15 scale first the stream and then its consumers."""
+    staged_versions = {version for version in versions if is_staged(version)}
+    return bool(staged_versions) and staged_versions != versions
+
+
+def _effects_on_clients(stream: Stream, versions: set[str]) -> Iterator[str]:
+    """Yield a line for each side effect of adding replicas to a stream, on servers with these ``versions``."""
+    retention = setting(stream.config, "retention")
     # new replicas of an interest stream would drop the messages that arrive before they have the consumers
     if any(needs_hold({"retention": retention}, version) for version in versions):
-        effects.append("retention is limits until all replicas have the consumers, then interest again")
-    if retention == "workqueue" and may_be_staged:
-        effects.append("publishers and consumers can wait for about 20 s")
+        yield "retention is limits until all replicas have the consumers, then interest again"
+    # servers since 2.15 scale in stages, first the stream and then its consumers; unknown servers may do so too
+    may_scale_in_stages = not versions or any(map(is_staged, versions))
+    if retention == "workqueue" and may_scale_in_stages:
+        yield "publishers and consumers can wait for about 20 s"
     if stream.config.mirror or stream.config.sources:
-        effects.append("its leader is changed if it stops following its origin")
-    return tuple(effects)
+        yield "its leader is changed if it stops following its origin"
 
 
 async def _apply_replicas(step: Step, action_io: ActionIO) -> str:
@@ -231,11 +248,7 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     stream = find_stream(parameters, cluster)
     if isinstance(stream, Refusal):
         return stream
-    account = cluster.account(stream.account)
-    # an account with tiered limits has storage only for the replica counts that have a tier
-    tiers = account.token.tiers if account is not None else ()
-    lacks_tier_r1 = bool(tiers) and all(tier.replicas > 1 for tier in tiers)
-    if lacks_tier_r1:
+    if _lacks_tier_r1(cluster, stream.account):
         return Refusal("writes would fail while the stream has one replica. Add the tier R1 to its account first")
 
     present_leader = "its leader"
@@ -261,6 +274,13 @@ def _plan_refill(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     # ``nodes`` are those whose replicas go out of service, which needs --restart
     step_parameters = (*step.parameters, ("leader", leader), ("nodes", parameters.get("nodes", "")))
     return (replace(step, parameters=step_parameters, risk=Risk.DISRUPTIVE),)
+
+
+def _lacks_tier_r1(cluster: Cluster, account_key: str) -> bool:
+    """Tell whether an account has tiered limits but no tier R1, and so has no storage for a single replica."""
+    account = cluster.account(account_key)
+    tiers = account.token.tiers if account is not None else ()
+    return bool(tiers) and all(tier.replicas > 1 for tier in tiers)
 
 
 async def _apply_refill(step: Step, action_io: ActionIO) -> str:
