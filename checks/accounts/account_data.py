@@ -92,30 +92,53 @@ def account_orphan_data(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not system_accounts:
         return  # the directory of the system account would look orphaned
     if any(gap.node in stores for gap in account_gaps):
-        return  # the data of that node cannot be compared with its own accounts
+        return  # the store of a node was read, but not the list of accounts to compare it with
 
-    known_accounts = {seen.value for seen in system_accounts.values()}
-    known_accounts.update(*(seen.value for seen in accounts_by_node.values()))
+    known_accounts = _distinct_values(system_accounts) | _accounts_of_any_node(accounts_by_node)
     if account_gaps:
-        # An unread node may have the JWT of an account. So treat every account with a stream in the log of the meta
-        # group as known. If that log shows no streams at all, nothing can be decided
-        with_assigned_streams = {stream.account for stream in cluster.streams if stream.assigned}
-        if not with_assigned_streams:
-            return
-        known_accounts |= with_assigned_streams
+        yield from _orphans_despite_unread_nodes(cluster, stores, known_accounts)
+    else:
+        for _account, finding in _orphan_findings(cluster, stores, known_accounts):
+            yield finding
 
+
+def _distinct_values(values_by_node: Mapping[str, Seen[str]]) -> set[str]:
+    return {seen.value for seen in values_by_node.values()}
+
+
+def _accounts_of_any_node(accounts_by_node: Mapping[str, Seen[frozenset[str]]]) -> set[str]:
+    return set(chain.from_iterable(seen.value for seen in accounts_by_node.values()))
+
+
+def _orphan_findings(
+    cluster: Cluster, stores: Mapping[str, Seen[Store]], known_accounts: set[str]
+) -> Iterator[tuple[str, Finding]]:
+    """Yield each account that has data in ``stores`` but is not among ``known_accounts``, with its finding."""
     stores_by_orphan = _stores_by_unknown_account(stores, known_accounts)
     if not stores_by_orphan:
         return
-
     inventory = _stream_inventory(cluster)
     for account, orphan_stores in sorted(stores_by_orphan.items()):
-        finding = _orphan_finding(cluster, account, orphan_stores, inventory)
-        if account_gaps and _deleted_jwt(cluster, account) is None:
-            # the account may be in use on a node that was not read, so do not advise deleting its streams
+        yield account, _orphan_finding(cluster, account, orphan_stores, inventory)
+
+
+def _orphans_despite_unread_nodes(
+    cluster: Cluster, stores: Mapping[str, Seen[Store]], known_accounts: set[str]
+) -> Iterator[Finding]:
+    """Report orphaned account data cautiously, because a node that was not read may have the JWT of the account.
+
+    An account to which the meta group has assigned a stream is not reported. Deleting the streams of an account is
+    advised only if a resolver shows that the account was deleted.
+    """
+    with_assigned_streams = {stream.account for stream in cluster.streams if stream.assigned}
+    if not with_assigned_streams:
+        return  # the log of the meta group shows no streams at all, so it cannot tell which accounts are in use
+    for account, finding in _orphan_findings(cluster, stores, known_accounts | with_assigned_streams):
+        if _deleted_jwt(cluster, account) is not None:
+            yield finding
+        else:
             harmless = tuple(remedy for remedy in finding.remedies if remedy.risk is not Risk.DESTRUCTIVE)
-            finding = replace(finding, remedies=harmless)
-        yield finding
+            yield replace(finding, remedies=harmless)
 
 
 def _stores_by_unknown_account(
@@ -346,22 +369,26 @@ def account_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not accounts_by_node or not servers:
         return
 
-    system_accounts = {seen.value for seen in system_accounts_by_node.values()}
-    with_jwt = set(chain.from_iterable(seen.value for seen in accounts_by_node.values()))
+    system_accounts = _distinct_values(system_accounts_by_node)
+    with_jwt = _accounts_of_any_node(accounts_by_node)
     for node in cluster.nodes:
-        # a directory that was copied can be older than what its server has
+        # a copied resolver directory can be outdated, so add the accounts that the running server reports
         with_jwt.update(items_of(node.resolver_accounts))
     served_streams = _count_served_streams(servers)
 
-    # first case: streams without a JWT. With gaps, a resolver that was not asked may have the JWT
+    # a JWT is certainly missing only if the accounts of all nodes are known
     if not account_gaps:
         yield from _missing_jwt_findings(cluster, servers, served_streams, with_jwt | system_accounts)
 
-    # second case: a JWT and streams on disk, which no server has loaded. A server also lists accounts without streams
-    loaded = set(served_streams).union(*(seen.value.accounts for seen in servers.values()))
+    # a server also lists the accounts that it has loaded without any stream
+    loaded_accounts = set(served_streams).union(*(seen.value.accounts for seen in servers.values()))
+    yield from _not_loaded_findings(cluster, with_jwt - system_accounts - loaded_accounts)
+
+
+def _not_loaded_findings(cluster: Cluster, unloaded_accounts: set[str]) -> Iterator[Finding]:
+    """Report each of the ``unloaded_accounts`` that the servers should load: it has stored streams and a usable JWT."""
     for account, counts_by_node in sorted(_count_stored_streams(cluster).items()):
-        should_be_loaded = account in with_jwt and account not in system_accounts
-        if should_be_loaded and account not in loaded and _has_usable_jwt(cluster, account):
+        if account in unloaded_accounts and _has_usable_jwt(cluster, account):
             yield _not_loaded_finding(cluster, account, counts_by_node)
 
 
@@ -441,23 +468,18 @@ def _missing_jwt_finding(
 
     ``last_jwt`` is that JWT in memory, if a server has reported it.
     """
-    # a resolver keeps the JWT of a deleted account, which still gives its name and its dates
     deleted_jwt = _deleted_jwt(cluster, account)
-    token = last_jwt
-    if not token and deleted_jwt:
-        token = deleted_jwt.token
+    token = last_jwt or _token_of(deleted_jwt)
     name = token_words(token) if token is not None else short_key(account)
-    # None unless the JWT has expired already
-    expiry = validity(None, token.expires_at, cluster.observed_at, soon_days=0) if token is not None else None
-    if expiry:
-        _, expiry_text = expiry
+    expiry_text = _describe_past_expiry(token, cluster.observed_at)
+    if expiry_text:
         title = f"The JWT of account {name} {expiry_text}"
         cause = "The resolvers have removed it."
     else:
         title = f"No resolver has the JWT of account {name}"
         cause = "The account was deleted, or its JWT has expired or was lost."
 
-    is_refused = bool(expiry or deleted_jwt)
+    is_refused = bool(expiry_text or deleted_jwt)
     refuse = "refuse" if is_refused else "may refuse"
     logins_fail = Claim(ClaimKind.LOGIN_FAILS, tuple(sorted(counts_by_node)), (account,))
     running_nodes = tuple(node.name for node in cluster.nodes if not node.is_down)
@@ -473,6 +495,22 @@ def _missing_jwt_finding(
         remedies=_remedies(cluster, inventory, account, store_paths, running_nodes, deleted_jwt),
         claims=(logins_fail,) if is_refused else (),
     )
+
+
+def _token_of(deleted_jwt: _DeletedJwt | None) -> Token | None:
+    """Return the JWT that a resolver has kept of a deleted account. It still gives the account's name and dates."""
+    return deleted_jwt.token if deleted_jwt else None
+
+
+def _describe_past_expiry(token: Token | None, now: float) -> str | None:
+    """Return a text such as "expired 3 days ago", or ``None`` if the JWT is unknown or has not expired."""
+    if token is None:
+        return None
+    expiry = validity(None, token.expires_at, now, soon_days=0)
+    if expiry is None:
+        return None
+    _severity, text = expiry
+    return text
 
 
 def _not_loaded_finding(cluster: Cluster, account: str, counts_by_node: dict[str, int]) -> Finding:

@@ -12,9 +12,12 @@ from symphony_doctor.api import (
     Iterable,
     Iterator,
     Kind,
+    Mapping,
     Missing,
     Reason,
     Remedy,
+    Seen,
+    Server,
     Severity,
     Stream,
     Subject,
@@ -60,26 +63,11 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
     """
     servers = yield from require(cluster, lambda node: node.server)
     yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS, Kind.STREAMS)
-
-    with_client_limit = [account for account in cluster.accounts if account.token.max_connections > 0]
-    for node, server in servers.items():
-        # the number of clients matters only if some account limits it
-        if with_client_limit and server.value.account_connections is None:
-            yield Gap(node, Missing.of(Reason.REQUEST_TIMED_OUT, "STATZ"))
-    # the number of clients, by node and then by account
-    connections = {node: dict(server.value.account_connections or ()) for node, server in sorted(servers.items())}
-    for account in with_client_limit:
-        clients_by_node = {node: counts[account.key] for node, counts in connections.items() if counts.get(account.key)}
-        yield from _client_limit_findings(cluster, account, clients_by_node, most_percent)
+    yield from _judge_client_limits(cluster, servers, most_percent)
 
     streams_by_account = by_key((stream.account, stream) for stream in cluster.streams)
-    # A limit of 0 connections locks an account; a negative one is unlimited. A lock is reported only if the account has
-    # streams
-    locked_accounts = [
-        account.key
-        for account in cluster.accounts
-        if account.token.max_connections == 0 and account.key in streams_by_account
-    ]
+    # a locked account is reported only if it has streams
+    locked_accounts = [key for key in _locked_accounts(cluster) if key in streams_by_account]
     nodes_by_locked_account = account_holders(cluster, locked_accounts)
     for account in cluster.accounts:
         if account.key in nodes_by_locked_account:
@@ -89,12 +77,54 @@ def account_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[F
         yield from _consumer_limit_findings(cluster, account, streams, most_percent)
 
 
+def _locked_accounts(cluster: Cluster) -> list[str]:
+    """Return the keys of the accounts that allow 0 connections. A negative limit means unlimited."""
+    return [account.key for account in cluster.accounts if account.token.max_connections == 0]
+
+
+def _judge_client_limits(
+    cluster: Cluster, servers: Mapping[str, Seen[Server]], most_percent: float
+) -> Iterator[Finding | Gap]:
+    """Report the accounts that have ``most_percent`` of their allowed clients, or more.
+
+    A server that has not reported its numbers of clients is a gap, but only if some account limits its clients.
+    """
+    limited_accounts = [account for account in cluster.accounts if account.token.max_connections > 0]
+    if not limited_accounts:
+        return
+    for node, server in servers.items():
+        if server.value.account_connections is None:
+            yield Gap(node, Missing.of(Reason.REQUEST_TIMED_OUT, "STATZ"))
+    clients_by_account = _count_clients(servers)
+    for account in limited_accounts:
+        yield from _client_limit_findings(cluster, account, clients_by_account.get(account.key, {}), most_percent)
+
+
+def _count_clients(servers: Mapping[str, Seen[Server]]) -> dict[str, dict[str, int]]:
+    """Return the number of clients by account and then by node, without the nodes on which an account has none."""
+    clients_by_account: dict[str, dict[str, int]] = {}
+    for node, server in sorted(servers.items()):
+        for account, count in dict(server.value.account_connections or ()).items():
+            if count:
+                clients_by_account.setdefault(account, {})[node] = count
+    return clients_by_account
+
+
+def _nodes_with_streams(streams: list[Stream]) -> list[str]:
+    """Return the nodes that report any of the streams. For a stream that no server reports, use its directories."""
+    nodes: set[str] = set()
+    for stream in streams:
+        nodes.update(stream.listed_by or stream.directories)
+    return sorted(nodes)
+
+
 def _stream_limit_findings(
     cluster: Cluster, account: Account, streams: list[Stream], most_percent: float
 ) -> Iterator[Finding]:
     """Yield a finding for each tier of an account that has ``most_percent`` of its allowed streams, or more.
 
-    A tier applies to the streams with its number of replicas. Tier 0 applies to all.
+    A tier is a set of limits in the account's JWT. It applies to the streams with one number of replicas: tier 3
+    counts only the streams with 3 replicas. Tier 0 counts all streams.
     """
     for tier in account.token.tiers:
         limit = tier.max_streams
@@ -104,9 +134,7 @@ def _stream_limit_findings(
         used = len(in_tier)
         if 100 * used < most_percent * limit:
             continue
-        nodes: set[str] = set()
-        for stream in in_tier:
-            nodes.update(stream.listed_by or stream.directories)
+        nodes = _nodes_with_streams(in_tier)
         expected = f"fewer than {limit} on all servers"
         yield _limit_finding(
             cluster,
@@ -115,7 +143,7 @@ def _stream_limit_findings(
             used=used,
             limit=limit,
             consequence="new buckets will fail with err_code 10027",
-            evidence=[EvidenceEntry(node, "JSZ", expected, str(used)) for node in sorted(nodes)],
+            evidence=[EvidenceEntry(node, "JSZ", expected, str(used)) for node in nodes],
         )
 
 

@@ -7,6 +7,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    Iterable,
     Iterator,
     Kind,
     LogEvent,
@@ -63,20 +64,26 @@ def resolver_directory(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     all_accounts = frozenset[str]().union(*(seen.value for seen in accounts_by_node.values()))
     for name in sorted(logs_by_node.keys() & accounts_by_node.keys()):
-        stored_accounts = accounts_by_node[name].value
-        # ``about`` is the account that a logged failure names, or empty. It no longer matters once the node has that
-        # account
-        failures = [
-            event
-            for event in events_of(logs_by_node[name].value, LogKind.RESOLVER)
-            if event.about not in stored_accounts
-        ]
-        account_failures = [event for event in failures if event.about]
-        if account_failures:
-            yield _failed_write_finding(cluster, name, account_failures)
-        elif failures and all_accounts - stored_accounts:
-            # a failed merge names no account, so it matters if the node lacks any
+        logged_failures = events_of(logs_by_node[name].value, LogKind.RESOLVER)
+        failures = _unresolved_failures(logged_failures, accounts_by_node[name].value, all_accounts)
+        if failures:
             yield _failed_write_finding(cluster, name, failures)
+
+
+def _unresolved_failures(
+    logged_failures: Iterable[LogEvent], stored_accounts: frozenset[str], all_accounts: frozenset[str]
+) -> list[LogEvent]:
+    """Return the failures in the log of a node's resolver that still matter, given the accounts that it has stored.
+
+    A failure that names an account (``about``) matters until the node has that account. A failed merge of JWTs names no
+    account. It is returned only if no other failure matters, and the node lacks an account that another node has.
+    """
+    failures = [event for event in logged_failures if event.about not in stored_accounts]
+    failures_naming_account = [event for event in failures if event.about]
+    if failures_naming_account:
+        return failures_naming_account
+    lacking_accounts = all_accounts - stored_accounts
+    return failures if lacking_accounts else []
 
 
 def _is_empty_list(missing: Missing) -> bool:

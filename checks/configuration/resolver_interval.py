@@ -65,25 +65,44 @@ def resolver_interval(cluster: Cluster, *, most_seconds: float = 120.0) -> Itera
     short_intervals = {name: interval for name, interval in intervals.items() if name not in slow_nodes}
     # among the allowed intervals, the nodes outside the largest group with equal values
     deviating_nodes = differing(groups(short_intervals, float))
-    if not slow_nodes and not deviating_nodes:
-        return
-    is_single_deviation = len(deviating_nodes) == 1 and not slow_nodes
-    # only this node sets an interval, because later edits have removed or spoiled that of the others
-    majority_lost_value = is_single_deviation and _is_last_with_interval(cluster, deviating_nodes[0], intervals.keys())
-    if majority_lost_value:
-        # the single node is right, and all others deviate
-        deviating_nodes = tuple(sorted(intervals.keys() - set(deviating_nodes)))
+    if slow_nodes:
+        finding = _interval_finding(intervals, slow_nodes, deviating_nodes, most_seconds)
+        yield _read_other_nodes_first(cluster, finding, deviating_nodes)
+    elif deviating_nodes:
+        yield _deviation_finding(cluster, intervals, deviating_nodes, most_seconds)
 
-    finding = _interval_finding(intervals, slow_nodes, deviating_nodes, most_seconds)
-    (remedy,) = finding.remedies
-    if majority_lost_value:
+
+def _deviation_finding(
+    cluster: Cluster, intervals: dict[str, Seen[float]], deviating_nodes: tuple[str, ...], max_seconds: float
+) -> Finding:
+    """Return the finding for resolver intervals that are all allowed, but differ from the majority on some nodes.
+
+    Usually the majority is right. The exception is a single node that still sets an interval, while later edits have
+    removed or spoiled the setting on all others. The finding is then about those other nodes.
+    """
+    if len(deviating_nodes) == 1 and _is_last_with_interval(cluster, deviating_nodes[0], intervals.keys()):
+        majority = tuple(sorted(intervals.keys() - set(deviating_nodes)))
+        finding = _interval_finding(intervals, slow_nodes=(), deviating_nodes=majority, max_seconds=max_seconds)
+        (remedy,) = finding.remedies
         # a change of the majority is for the operator to decide, so `fix --yes` does not apply it
-        yield replace(finding, remedies=(replace(remedy, is_choice=True),))
-        return
-    # if unread nodes could show that the deviating ones are right, the remedy is to read them first
-    finding = replace(finding, remedies=if_outvoted(cluster, Kind.NATS_CONFIG, deviating_nodes, remedy))
-    # an allowed interval may have been changed on purpose, so copying it to the others is offered too
-    yield finding if slow_nodes else _with_choice_of_interval(cluster, finding, intervals)
+        return replace(finding, remedies=(replace(remedy, is_choice=True),))
+
+    finding = _interval_finding(intervals, slow_nodes=(), deviating_nodes=deviating_nodes, max_seconds=max_seconds)
+    finding = _read_other_nodes_first(cluster, finding, deviating_nodes)
+    # the interval may have been changed on purpose, so copying it to the other nodes is offered too
+    return _with_choice_of_interval(cluster, finding, intervals)
+
+
+def _read_other_nodes_first(cluster: Cluster, finding: Finding, deviating_nodes: tuple[str, ...]) -> Finding:
+    """Advise reading the remaining nats.config files first, if they could show that the deviating nodes are right."""
+    (remedy,) = finding.remedies
+    return replace(finding, remedies=if_outvoted(cluster, Kind.NATS_CONFIG, deviating_nodes, remedy))
+
+
+def _interval_to_set(intervals: dict[str, Seen[float]], wrong_nodes: tuple[str, ...], max_seconds: float) -> float:
+    """Return the interval on which all nodes but the wrong ones agree, or else the longest allowed one."""
+    remaining_intervals = {interval.value for name, interval in intervals.items() if name not in wrong_nodes}
+    return remaining_intervals.pop() if len(remaining_intervals) == 1 else max_seconds
 
 
 def _intervals_of_full_resolvers(configs: Mapping[str, Seen[NatsConfig]]) -> dict[str, Seen[float]]:
@@ -105,9 +124,7 @@ def _interval_finding(
     """
     nodes = tuple(sorted({*slow_nodes, *deviating_nodes}))
     shown = {name: _duration_text(interval.value) for name, interval in intervals.items()}
-    remaining_intervals = {interval.value for name, interval in intervals.items() if name not in nodes}
-    right_seconds = remaining_intervals.pop() if len(remaining_intervals) == 1 else max_seconds
-    right_value = _duration_text(right_seconds)
+    right_value = _duration_text(_interval_to_set(intervals, nodes, max_seconds))
     nodes_to_edit = [name for name in nodes if shown[name] != right_value]
     problem = f"is above {_duration_text(max_seconds)}" if slow_nodes else "differs from the other nodes"
     return node_finding(

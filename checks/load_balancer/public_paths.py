@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import chain
+from typing import NamedTuple
 
 from symphony_doctor.api import (
     Certificate,
@@ -23,6 +24,7 @@ from symphony_doctor.api import (
     Run,
     Seen,
     Severity,
+    Signer,
     Stage,
     State,
     Subject,
@@ -135,33 +137,47 @@ def lb_nats_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _judge_public_addresses(cluster: Cluster, protocol: Protocol) -> Iterator[Finding | Gap]:
-    """Report each public address of one protocol that fails. A fault of its certificate takes precedence.
-
-    An address whose failure proves nothing, or whose CA the doctor does not trust, is a gap.
-    """
+    """Report each public address of one protocol that fails. Without any such address, the check is skipped."""
     paths = [path for path in cluster.client_paths.get() if path.is_public and path.protocol is protocol]
     if not paths:
         yield Gap(None, Missing.of(Reason.NOT_GIVEN, detail=f"public address for {protocol} (--url)"))
     does_any_work = any(path.failure is None for path in paths)
     for path in paths:
-        # None if the address works, a Failure if the load balancer is at fault, and Missing if the error proves nothing
-        failure = failure_of(path)
-        is_given = path.source is PathSource.GIVEN
-        if does_any_work and isinstance(failure, Missing) and not is_given:
-            continue  # the doctor has guessed this address, and clients use the other one
-        certificate_finding = _rejected_certificate(cluster, path) or _incomplete_chain(cluster, path)
-        if certificate_finding is not None:
-            yield certificate_finding
-        elif isinstance(failure, Failure):
-            yield _failure_finding(cluster, path, failure)
-        elif failure is not None:
-            # An inconclusive error is a gap. Only for an address that the user specified does it count as a failed
-            # read; NOT_ASKED marks a gap as optional data
-            state = failure.state if is_given else State.NOT_ASKED
-            yield Gap(None, failure if failure.reason is Reason.NOT_GIVEN else Missing(state, failure.why))
+        yield from _judge_public_address(cluster, path, does_any_work=does_any_work)
+
+
+def _judge_public_address(cluster: Cluster, path: ClientPath, *, does_any_work: bool) -> Iterator[Finding | Gap]:
+    """Report the result of connecting to one public address. A fault of its certificate takes precedence.
+
+    ``does_any_work`` tells whether some public address of the same protocol works.
+    """
+    # None if the address works, a Failure if the load balancer is at fault, and Missing if the error proves nothing
+    failure = failure_of(path)
+    is_guessed = path.source is not PathSource.GIVEN
+    if is_guessed and does_any_work and isinstance(failure, Missing):
+        return  # the doctor has guessed wrong, and clients use the address that works
+    certificate_finding = _rejected_certificate(cluster, path) or _incomplete_chain(cluster, path)
+    if certificate_finding is not None:
+        yield certificate_finding
+    elif isinstance(failure, Failure):
+        yield _failure_finding(cluster, path, failure)
+    elif failure is not None:
+        yield _inconclusive_gap(failure, is_guessed=is_guessed)
+    elif path.distrust is not None:
         # the address works, but this machine does not trust the CA of its certificate
-        elif path.distrust is not None:
-            yield Gap(None, Missing(State.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
+        yield Gap(None, Missing(State.NOT_ASKED, f"use --tlsca for a private CA: {path.distrust.why}"))
+
+
+def _inconclusive_gap(error: Missing, *, is_guessed: bool) -> Gap:
+    """Return the gap for an error at a public address that proves nothing about the load balancer.
+
+    It counts as a failed read only if the user specified the address. For an address that the doctor has guessed, the
+    state NOT_ASKED marks the missing data as optional.
+    """
+    if error.reason is Reason.NOT_GIVEN:
+        return Gap(None, error)
+    state = State.NOT_ASKED if is_guessed else error.state
+    return Gap(None, Missing(state, error.why))
 
 
 def _name(path: ClientPath) -> str:
@@ -173,62 +189,99 @@ def _failure_finding(cluster: Cluster, path: ClientPath, failure: Failure) -> Fi
     """Return the finding for a public address at which the load balancer fails.
 
     If the fault can come from the nodes, the finding names those that also fail without the load balancer, so that
-    their findings can explain it.
+    their findings can explain it. A failure is "unforwarded" if the load balancer accepts the connection but gets no
+    response from a node. It is "partial", and only a warning, if clients with a special setting can still connect.
     """
     # by node: whether its port works without the load balancer, or None if that is unknown
     works_directly = {node.name: _works(cluster, node, path.protocol) for node in cluster.nodes}
-    working_nodes = [name for name, works in works_directly.items() if works]
-    # an HTTP error may be the nodes' own, unless one of them is known to work
-    passes_on_error = path.protocol is Protocol.HTTP and path.status is not None and not working_nodes
-    # "unforwarded" means that the load balancer accepts the connection and gets no response from a node
-    may_come_from_nodes = failure.is_unforwarded or passes_on_error
-    failing_nodes = [name for name, works in works_directly.items() if works is False] if may_come_from_nodes else []
-    # without such a possible cause, the finding is independent: it is never shown as the symptom of another
-    may_have_other_cause = (
-        bool(failing_nodes) or _forwards_to_unknown_address(cluster) or path.protocol is not Protocol.HTTP
-    )
+    suspected_nodes = _suspected_nodes(path, failure, works_directly)
+    may_have_other_cause = _may_have_other_cause(cluster, path, suspected_nodes)
 
     title = f"The load balancer at {_name(path)} {failure.symptom}"
-    detail = _CONSEQUENCES[path.protocol]
-    if 0 < path.failures < path.attempts:
+    if _fails_sometimes(path):
         title += f" ({path.failures} of {path.attempts} connections)"
-        detail = "Some clients will fail, and others connect."
-    # clients with a special setting can still connect, so this is only a warning
-    if failure.is_partial:
-        detail = "Only clients with the option to begin with the TLS handshake can connect."
-    if working_nodes and failure.is_unforwarded:
-        detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working_nodes)}."
-    # such a fault breaks all protocols of a host in the same way, so their findings share the host as subject
-    affects_whole_host = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
     actual = path.failure.why if path.failure is not None else failure.symptom
     log_hint = " (its error log shows where it connects to)" if failure.is_unforwarded else ""
     return node_finding(
         title=title,
-        detail=detail,
-        subject=Subject("cluster", path.host if affects_whole_host else path.url),
-        nodes=failing_nodes,
+        detail=_failure_detail(path, failure, works_directly),
+        subject=_failure_subject(path, failure),
+        nodes=suspected_nodes,
         evidence=EvidenceEntry(SOURCE, f"stage {path.stage}", _EXPECTED[path.protocol], actual),
         remedies=(*_reload(cluster, path, failure), Remedy(f"On the load balancer, {failure.change}{log_hint}", ())),
         severity=Severity.WARNING if failure.is_partial else None,
+        # an independent finding is never shown as the symptom of another one
         is_independent=not may_have_other_cause,
     )
 
 
+def _fails_sometimes(path: ClientPath) -> bool:
+    return 0 < path.failures < path.attempts
+
+
+def _suspected_nodes(path: ClientPath, failure: Failure, works_directly: dict[str, bool | None]) -> list[str]:
+    """Return the nodes that may cause a failure at the load balancer: those whose port also fails without it.
+
+    Nodes can be the cause in two cases. The load balancer gets no response from a node. Or it returns an HTTP error
+    while no node is known to work, so it may merely pass on the error of a node.
+    """
+    is_http_error = path.protocol is Protocol.HTTP and path.status is not None
+    may_pass_on_error = is_http_error and not any(works_directly.values())
+    if failure.is_unforwarded or may_pass_on_error:
+        return [name for name, works in works_directly.items() if works is False]
+    return []
+
+
+def _may_have_other_cause(cluster: Cluster, path: ClientPath, suspected_nodes: list[str]) -> bool:
+    """Tell whether another finding may explain the failure at a public address."""
+    return bool(suspected_nodes) or _forwards_to_unknown_address(cluster) or path.protocol is not Protocol.HTTP
+
+
+def _failure_detail(path: ClientPath, failure: Failure, works_directly: dict[str, bool | None]) -> str:
+    """Say which clients fail at a public address, and name the working nodes if the load balancer reaches none."""
+    if failure.is_partial:
+        detail = "Only clients with the option to begin with the TLS handshake can connect."
+    elif _fails_sometimes(path):
+        detail = "Some clients will fail, and others connect."
+    else:
+        detail = _CONSEQUENCES[path.protocol]
+    working_nodes = [name for name, works in works_directly.items() if works]
+    if working_nodes and failure.is_unforwarded:
+        detail += f" The {PORTS[path.protocol]} port works without the load balancer on {listing(working_nodes)}."
+    return detail
+
+
+def _failure_subject(path: ClientPath, failure: Failure) -> Subject:
+    """Return the host as the subject if the fault breaks all its protocols in the same way; otherwise the URL."""
+    affects_whole_host = failure.is_unforwarded or path.stage in {Stage.TCP, Stage.TLS}
+    return Subject("cluster", path.host if affects_whole_host else path.url)
+
+
 def _works(cluster: Cluster, node: Node, protocol: Protocol) -> bool | None:
-    """Tell whether a port of a node works without the load balancer; ``None`` if that is unknown."""
+    """Tell whether a port of a node works without the load balancer; ``None`` if that is unknown.
+
+    The NATS and WebSocket ports may be open only to the load balancer. If the doctor cannot reach them on a node that
+    is not down, the result is therefore unknown.
+    """
     if node.is_down:
         return False
     if protocol is Protocol.HTTP:
-        if not isinstance(node.ui, Seen):
-            return None
-        return not node.ui.value.refused and all(answer.ok for answer in node.ui.value.answers)
-    # the other ports may be open only to the load balancer, so a failure from here proves nothing
-    if protocol is Protocol.NATS:
-        return isinstance(node.greeting, Seen) or None
-    websockets = (
-        path for path in cluster.client_paths.get() if path.source is PathSource.NODE and path.node == node.name
-    )
-    return any(path.failure is None for path in websockets) or None
+        return _does_ui_work(node)
+    is_reached = isinstance(node.greeting, Seen) if protocol is Protocol.NATS else _is_websocket_reached(cluster, node)
+    return True if is_reached else None
+
+
+def _does_ui_work(node: Node) -> bool | None:
+    """Tell whether the UI port of a node has answered all requests successfully; ``None`` if that is unknown."""
+    if not isinstance(node.ui, Seen):
+        return None
+    return not node.ui.value.refused and all(answer.ok for answer in node.ui.value.answers)
+
+
+def _is_websocket_reached(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the doctor has connected directly to the WebSocket port of a node."""
+    paths = (path for path in cluster.client_paths.get() if path.source is PathSource.NODE and path.node == node.name)
+    return any(path.failure is None for path in paths)
 
 
 def _forwards_to_unknown_address(cluster: Cluster) -> bool:
@@ -242,9 +295,11 @@ def _forwards_to_unknown_address(cluster: Cluster) -> bool:
 
 
 def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remedy, ...]:
-    """Return the reload of a load balancer that does not reach the nodes; nothing for any other failure.
+    """Return the remedy of reloading a load balancer that does not reach the nodes; nothing for any other failure.
 
-    It may have kept old addresses of the nodes. If its file has no host names, it may run with an older file.
+    A reload can help for two reasons. If the load balancer's file lists the nodes by host name, it may still use the
+    IP addresses that those names had earlier. If the file has only IP addresses, the load balancer may still run
+    with an older version of the file.
     """
     if not failure.is_unforwarded:
         return ()
@@ -261,54 +316,69 @@ def _reload(cluster: Cluster, path: ClientPath, failure: Failure) -> tuple[Remed
     return (Remedy(title, (reload,)),)
 
 
+class _CertificateFault(NamedTuple):
+    """A fault of a certificate: the end of a finding's title, and the expected and actual value for its evidence."""
+
+    state: str
+    expected: str
+    actual: str
+
+
 def _rejected_certificate(cluster: Cluster, path: ClientPath) -> Finding | None:
     """Return the finding for a certificate at a public address that every client rejects, whichever CAs it trusts.
 
-    The faults are tried in this order: a wrong name, expiry, an expired issuer, and a start in the future. Return
-    ``None`` without a fault, without a certificate, or if the address leads to another cluster. If the certificate is
-    that of a node, only its names are judged: SV003 reports its dates.
+    Return ``None`` without a fault, without a certificate, or if the address leads to another cluster. If the
+    certificate is that of a node, only its names are judged, because SV003 reports its dates.
     """
     if isinstance(path.certificate, Missing) or path.is_foreign:
         return None
     certificate = path.certificate.value
-    now = cluster.observed_at
-    is_of_node = any(other.digest == certificate.digest for other in _certificates_of_nodes(cluster))
-    # An IP address from a proxy's file belongs to a listener without a name. Users may never type it, so the
-    # certificate need not contain it
-    is_name_known = path.source is not PathSource.PROXY_FILE or not is_address(path.host)
-    if is_name_known and not certificate.is_valid_for(path.host):
-        state = f"is not valid for {path.host}"
-        expected = path.host
-        actual = listing(certificate.names or ("no name",))
-    elif is_of_node:
-        return None
-    elif certificate.not_after < now:
-        days = int((now - certificate.not_after) // _DAY)
-        state = "has expired"
-        expected = "a valid certificate"
-        actual = f"expired {days} d ago"
-    # an expired issuer counts only if this machine has rejected the certificate too
-    elif path.distrust is not None and (expired_issuers := _expired_issuers(certificate, now)):
-        state = "has an expired certificate in its chain"
-        expected = "a valid chain"
-        actual = listing(expired_issuers)
-    elif (certificate.not_before or 0) > now:
-        state = "is not valid yet"
-        expected = "a valid certificate"
-        actual = "valid only in the future"
-    else:
+    is_of_node = _is_certificate_of_node(cluster, certificate)
+    fault = _name_fault(path, certificate)
+    if fault is None and not is_of_node:
+        fault = _date_fault(path, certificate, cluster.observed_at)
+    if fault is None:
         return None
     owner = "nodes" if is_of_node else SOURCE
     place = "on all nodes, and restart them one at a time" if is_of_node else "on the load balancer, and reload it"
     return cluster_finding(
-        title=f"The certificate of {_name(path)} {state}",
+        title=f"The certificate of {_name(path)} {fault.state}",
         detail=_CONSEQUENCES[path.protocol],
         subject=Subject("certificate", f"{path.host} ({owner})"),
-        evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}: {certificate.subject}", expected, actual),
+        evidence=EvidenceEntry(SOURCE, f"stage {Stage.TLS}: {certificate.subject}", fault.expected, fault.actual),
         remedies=Remedy(f"Install a valid certificate that contains {path.host} {place}", ()),
         # an independent finding is never shown as the symptom of another one
         is_independent=path.protocol is Protocol.HTTP or is_of_node,
     )
+
+
+def _is_certificate_of_node(cluster: Cluster, certificate: Certificate) -> bool:
+    return any(other.digest == certificate.digest for other in _certificates_of_nodes(cluster))
+
+
+def _name_fault(path: ClientPath, certificate: Certificate) -> _CertificateFault | None:
+    """Return the fault that a certificate does not contain the host of a public address, or ``None``.
+
+    An IP address from a proxy's file belongs to a listener without a name. Users may never type that address, so the
+    certificate need not contain it.
+    """
+    is_nameless_listener = path.source is PathSource.PROXY_FILE and is_address(path.host)
+    if is_nameless_listener or certificate.is_valid_for(path.host):
+        return None
+    return _CertificateFault(f"is not valid for {path.host}", path.host, listing(certificate.names or ("no name",)))
+
+
+def _date_fault(path: ClientPath, certificate: Certificate, now: float) -> _CertificateFault | None:
+    """Return the first fault in the dates of a certificate: it has expired, an issuer has, or it is not valid yet."""
+    if certificate.not_after < now:
+        days = int((now - certificate.not_after) // _DAY)
+        return _CertificateFault("has expired", "a valid certificate", f"expired {days} d ago")
+    # an expired issuer counts only if this machine has rejected the certificate too
+    if path.distrust is not None and (expired_issuers := _expired_issuers(certificate, now)):
+        return _CertificateFault("has an expired certificate in its chain", "a valid chain", listing(expired_issuers))
+    if (certificate.not_before or 0) > now:
+        return _CertificateFault("is not valid yet", "a valid certificate", "valid only in the future")
+    return None
 
 
 def _expired_issuers(certificate: Certificate, now: float) -> list[str]:
@@ -322,23 +392,16 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
     That is certain if the issuer is a public CA, or an intermediate CA in the chain of a node. Otherwise the issuer can
     be an unknown root, so there is only a warning, and only if the user has given a CA with --tlsca.
     """
-    certificate = path.certificate.value if isinstance(path.certificate, Seen) else None
-    # without ``distrust``, this machine has accepted the certificate
-    if certificate is None or certificate.chain is None or path.distrust is None:
+    certificate = _untrusted_certificate(path)
+    if certificate is None or certificate.chain is None:
         return None
-    node_certificates = list(_certificates_of_nodes(cluster))
-    # ``signers`` has the issuer, and one more entry for each CA certificate that the address has sent along
+    if not _lacks_ca_certificates(certificate.chain.signers) or _is_certificate_of_node(cluster, certificate):
+        return None
     issuer = certificate.chain.signers[0]
-    came_alone = len(certificate.chain.signers) == 1 and not issuer.is_root
-    is_of_node = any(other.digest == certificate.digest for other in node_certificates)
-    if not came_alone or is_of_node:
-        return None
-    node_signers = chain.from_iterable(other.chain.signers for other in node_certificates if other.chain is not None)
-    # ``is_root`` is None if it is unknown
-    is_known_intermediate = any(signer.is_root is False and signer.matches(issuer) for signer in node_signers)
-    is_certain = certificate.chain.is_public or is_known_intermediate
+    is_certain = certificate.chain.is_public or _is_intermediate_of_node(cluster, issuer)
     if not (is_certain or path.has_given_ca):
         return None
+
     source = f" from {certificate.chain.issuer_url}" if certificate.chain.issuer_url else ""
     probably = "" if is_certain else "probably "
     doubt = "" if is_certain else f" If {issuer.name} is a root CA, add it to the file of --tlsca instead."
@@ -354,6 +417,29 @@ def _incomplete_chain(cluster: Cluster, path: ClientPath) -> Finding | None:
         # an independent finding is never shown as the symptom of another one
         is_independent=path.protocol is Protocol.HTTP,
     )
+
+
+def _untrusted_certificate(path: ClientPath) -> Certificate | None:
+    """Return the certificate at a public address if this machine does not trust it; otherwise ``None``."""
+    if isinstance(path.certificate, Seen) and path.distrust is not None:
+        return path.certificate.value
+    return None
+
+
+def _lacks_ca_certificates(signers: tuple[Signer, ...]) -> bool:
+    """Tell whether a certificate was sent without any CA certificate, although its issuer is not known to be a root.
+
+    ``signers`` has the issuer, and one more entry for each CA certificate that was sent along.
+    """
+    return len(signers) == 1 and not signers[0].is_root
+
+
+def _is_intermediate_of_node(cluster: Cluster, issuer: Signer) -> bool:
+    """Tell whether the certificate chain of some node shows that ``issuer`` is an intermediate CA."""
+    chains = [certificate.chain for certificate in _certificates_of_nodes(cluster) if certificate.chain is not None]
+    signers = chain.from_iterable(node_chain.signers for node_chain in chains)
+    # ``is_root`` is None if it is unknown
+    return any(signer.is_root is False and signer.matches(issuer) for signer in signers)
 
 
 def _certificates_of_nodes(cluster: Cluster) -> Iterator[Certificate]:

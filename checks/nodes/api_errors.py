@@ -85,21 +85,28 @@ def api_requests_refused(
             yield Gap(name, Missing(State.NOT_ASKED, "an earlier release did not read the API counters", seen.where))
     earlier_counters = _counters(cluster.earlier.value) if isinstance(cluster.earlier, Seen) else None
     for account, counters in sorted(_counters(cluster).items()):
-        is_mostly_refused = counters.errors >= least_errors and 100 * counters.errors > most_percent * counters.total
-        if not is_mostly_refused:
+        if not _is_mostly_refused(counters, least_errors, most_percent):
             continue
         measurements = [f"{counters.errors:,} of {counters.total:,} refused since the servers started"]
-        # The counters run since the start, so the errors may be old. With an earlier sample, they must still grow. An
-        # account that is new since then shows no growth
+        # the errors may be old, so if there is an earlier sample, requests must have been refused since then too
         if earlier_counters is not None:
-            earlier = earlier_counters.get(account, counters)
-            refused = counters.errors - earlier.errors
-            requests = counters.total - earlier.total
-            is_still_refused = refused >= _STILL_REFUSED and 100 * refused > most_percent * requests
-            if not is_still_refused:
+            recent = _increase(counters, earlier_counters.get(account))
+            if not _is_mostly_refused(recent, _STILL_REFUSED, most_percent):
                 continue
-            measurements.append(f"{refused:,} of {requests:,} refused in the last {seconds_between(cluster):.0f} s")
+            seconds = seconds_between(cluster)
+            measurements.append(f"{recent.errors:,} of {recent.total:,} refused in the last {seconds:.0f} s")
         yield _refusals_finding(cluster, account, counters, measurements, most_percent)
+
+
+def _is_mostly_refused(counters: _ApiCounters, least_errors: float, most_percent: float) -> bool:
+    return counters.errors >= least_errors and 100 * counters.errors > most_percent * counters.total
+
+
+def _increase(counters: _ApiCounters, earlier: _ApiCounters | None) -> _ApiCounters:
+    """Return the errors and requests since an earlier sample. Both are 0 for an account that the sample lacks."""
+    if earlier is None:
+        return counters._replace(errors=0, total=0)
+    return counters._replace(errors=counters.errors - earlier.errors, total=counters.total - earlier.total)
 
 
 def _refusals_finding(

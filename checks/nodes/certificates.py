@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     EvidenceEntry,
     Finding,
     Gap,
+    IncompleteChain,
     Iterator,
     Kind,
     Port,
@@ -80,8 +81,7 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
         for entry in seen.value:
             if isinstance(entry.certificate, Seen):
                 certificate = entry.certificate.value
-                # VARZ reports only an expiry date, so such a certificate is identified by its node and port
-                key = ("certificate", certificate.digest) if certificate.digest else ("node", f"{name}/{entry.port}")
+                key = _subject_key(certificate, name, entry.port)
                 uses.setdefault(key, _CertificateUse(certificate, [])).places.append((name, entry))
             # a certificate that could not be read is a gap, but one that does not exist is not
             elif not entry.certificate.is_absence:
@@ -92,6 +92,14 @@ def tls_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
         problem = validity(use.certificate.not_before, use.certificate.not_after, cluster.observed_at, soon_days)
         if problem is not None:
             yield _expiry_finding(cluster, certificates, use, Subject(subject_kind, subject_name), problem, soon_days)
+
+
+def _subject_key(certificate: Certificate, node: str, port: Port) -> tuple[str, str]:
+    """Return the kind and the name of the subject that identifies a certificate in a finding.
+
+    That is its digest. VARZ reports only an expiry date, so a certificate from there is identified by node and port.
+    """
+    return ("certificate", certificate.digest) if certificate.digest else ("node", f"{node}/{port}")
 
 
 def _expiry_finding(
@@ -109,24 +117,13 @@ def _expiry_finding(
     only a restart.
     """
     severity, state = problem
-    certificate = use.certificate
     nodes = tuple(sorted({node for node, _ in use.places}))
-    used_ports = {entry.port for _, entry in use.places}
-    ports = [PORT_NAMES[port] for port in Port if port in used_ports]
-    renewed_files: set[str] = set()
-    is_renewed_everywhere = True
-    for node in nodes:
-        files = [entry.where for entry in certificates[node].value if _is_renewal(entry, use)]
-        renewed_files.update(files)
-        is_renewed_everywhere &= bool(files)
-
-    detail = f"The {listing(ports)} {verb(len(ports), 'port uses', 'ports use')} it"
-    detail += f" ({certificate.subject}, issued by {certificate.issuer})." if certificate.subject else "."
-    if renewed_files:
-        detail += f" {listing(sorted(renewed_files))} contains a newer one, which is not loaded yet."
-    repair = (
-        restart(nodes, "it then loads the renewed certificate") if is_renewed_everywhere else renew(certificate, nodes)
-    )
+    renewed_files_by_node = {node: _renewed_files(certificates[node].value, use) for node in nodes}
+    detail = _expiry_detail(use, set[str]().union(*renewed_files_by_node.values()))
+    if all(renewed_files_by_node.values()):
+        repair = restart(nodes, "it then loads the renewed certificate")
+    else:
+        repair = renew(use.certificate, nodes)
     expected = f"valid for at least {soon_days} days"
     return node_finding(
         title=f"The certificate of {listing(nodes)} {state}",
@@ -140,6 +137,27 @@ def _expiry_finding(
         remedies=read_first(cluster, Kind.NATS_CONFIG, "whether it was renewed already", nodes) or repair,
         severity=severity,
     )
+
+
+def _renewed_files(entries: tuple[PortCertificate, ...], use: _CertificateUse) -> set[str]:
+    """Return the files among a node's ``entries`` that contain a renewal of the certificate in ``use``."""
+    return {entry.where for entry in entries if _is_renewal(entry, use)}
+
+
+def _expiry_detail(use: _CertificateUse, renewed_files: set[str]) -> str:
+    """Say which ports use an expiring certificate, who issued it, and which files already contain a newer one."""
+    certificate = use.certificate
+    ports = _port_names({entry.port for _, entry in use.places})
+    detail = f"The {listing(ports)} {verb(len(ports), 'port uses', 'ports use')} it"
+    detail += f" ({certificate.subject}, issued by {certificate.issuer})." if certificate.subject else "."
+    if renewed_files:
+        detail += f" {listing(sorted(renewed_files))} contains a newer one, which is not loaded yet."
+    return detail
+
+
+def _port_names(ports: set[Port]) -> list[str]:
+    """Return the names of the ports, always in the same order."""
+    return [PORT_NAMES[port] for port in Port if port in ports]
 
 
 def _expired_issuers(cluster: Cluster, certificates: _Certificates, soon_days: int) -> Iterator[Finding]:
@@ -165,27 +183,45 @@ def _expired_issuers(cluster: Cluster, certificates: _Certificates, soon_days: i
 
 
 def _short_lived_issuers(certificates: _Certificates, now: float) -> dict[tuple[Signer, bool], dict[str, str]]:
-    """Return the issuers that end before a certificate which depends on them, with its place by node name.
+    """Return the CA certificates that expire before a node's certificate which depends on them.
 
-    The key is ``(issuer, is_trusted_ca)``. An intermediate certificate (false) counts if it ends before the node's
-    certificate, unless it is trusted itself. A CA that the doctor trusts (true) counts only if it has expired already
-    while the node's certificate is valid.
+    The key is ``(issuer, is_trusted_ca)``: the issuer is either a CA that the doctor trusts, or an intermediate CA. The
+    value tells, by node name, where the dependent certificate was seen.
     """
     places_by_issuer: dict[tuple[Signer, bool], dict[str, str]] = {}
     for node, seen in sorted(certificates.items()):
         for entry in seen.value:
-            certificate = entry.certificate.value if isinstance(entry.certificate, Seen) else None
-            if certificate is None or certificate.chain is None:
+            if not isinstance(entry.certificate, Seen):
                 continue
-            issuer = certificate.chain.signers[0]
-            trusted_ca = certificate.chain.trusted
-            # ``is_root`` is None if it is unknown
-            is_needed_intermediate = issuer.is_root is False and not (trusted_ca and trusted_ca.matches(issuer))
-            if is_needed_intermediate and (issuer.not_after or 0.0) < certificate.not_after:
-                places_by_issuer.setdefault((issuer, False), {})[node] = entry.where
-            if trusted_ca and (trusted_ca.not_after or 0.0) < now < certificate.not_after:
+            certificate = entry.certificate.value
+            if intermediate := _intermediate_expiring_first(certificate):
+                places_by_issuer.setdefault((intermediate, False), {})[node] = entry.where
+            if trusted_ca := _expired_trusted_ca(certificate, now):
                 places_by_issuer.setdefault((trusted_ca, True), {})[node] = entry.where
     return places_by_issuer
+
+
+def _intermediate_expiring_first(certificate: Certificate) -> Signer | None:
+    """Return the issuer of a certificate if it is an intermediate CA that expires before the certificate does.
+
+    An intermediate CA that the doctor trusts directly does not count.
+    """
+    if certificate.chain is None:
+        return None
+    issuer = certificate.chain.signers[0]
+    trusted_ca = certificate.chain.trusted
+    is_intermediate = issuer.is_root is False  # ``is_root`` is None if it is unknown
+    if not is_intermediate or (trusted_ca and trusted_ca.matches(issuer)):
+        return None
+    return issuer if (issuer.not_after or 0.0) < certificate.not_after else None
+
+
+def _expired_trusted_ca(certificate: Certificate, now: float) -> Signer | None:
+    """Return the trusted CA of a certificate if that CA has expired while the certificate itself has not."""
+    trusted_ca = certificate.chain.trusted if certificate.chain is not None else None
+    if trusted_ca and (trusted_ca.not_after or 0.0) < now < certificate.not_after:
+        return trusted_ca
+    return None
 
 
 def _expired_trust(signer: Signer, places: dict[str, str], state: str) -> Finding:
@@ -256,14 +292,17 @@ def tls_chain(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `grep -c 'BEGIN CERTIFICATE' FILE` counts at least 2, and `symphony-doctor run` logs in on that node.
     """
     certificates = yield from require(cluster, lambda node: node.certificates)
+    # route ports are left out, because RT007 reports the certificates of routes
     for name, seen in sorted(certificates.items()):
         yield from gaps_in(name, *(entry.certificate for entry in seen.value if entry.port is not Port.ROUTE))
-    # one finding for each missing issuer. RT007 reports the chains of routes
+    # one finding for each missing issuer
     for chains in by_issuer(chain for chain in incomplete_chains(cluster) if not chain.on_routes):
-        affected_ports = {chain.entry.port for chain in chains}
-        ports = [PORT_NAMES[port] for port in Port if port in affected_ports]
-        # a live entry was presented by a port, and not only read from a file
-        is_loaded = any(chain.entry.live for chain in chains)
-        when = "" if is_loaded else " after the next start"
-        consequence = f"Clients may refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."
-        yield chain_finding(cluster, chains, consequence)
+        yield chain_finding(cluster, chains, _consequence_for_clients(chains))
+
+
+def _consequence_for_clients(chains: list[IncompleteChain]) -> str:
+    """Say which ports clients may refuse. A chain that is only in a file matters only after the next start."""
+    ports = _port_names({chain.entry.port for chain in chains})
+    is_loaded = any(chain.entry.live for chain in chains)
+    when = "" if is_loaded else " after the next start"
+    return f"Clients may refuse the {listing(ports)} {verb(len(ports), 'port', 'ports')}{when}."

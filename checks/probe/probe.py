@@ -88,9 +88,12 @@ def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
         if _is_inconclusive(client.login):
             yield _gap(client, client.login)
     failed_clients = [client for client in results.clients if client.login.is_fault]
-    if not failed_clients:
-        return
+    if failed_clients:
+        yield _failed_login_finding(results, failed_clients)
 
+
+def _failed_login_finding(results: ProbeResults, failed_clients: list[ProbeClient]) -> Finding:
+    """Return one finding for all clients of the probe that could not log in. Its detail shows the first failure."""
     names = [client.name for client in failed_clients]
     first_client = failed_clients[0]
     if len(failed_clients) == 1:
@@ -102,7 +105,7 @@ def probe_login(cluster: Cluster) -> Iterator[Finding | Gap]:
     # a public address can lead to any node, so only a direct connection proves that a node refuses logins
     refusing_nodes = tuple(client.name for client in failed_clients if not client.is_public)
     accounts = (results.account,) if results.account else ()
-    yield node_finding(
+    return node_finding(
         title=f"Clients cannot log in through {listing(names)}",
         detail=detail,
         subject=subject,
@@ -138,22 +141,40 @@ def probe_messages(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     results = cluster.probe.get()
     clients_by_name = {client.name: client for client in results.clients if client.login.is_passed}
-    clients = list(clients_by_name.values())
-    # an exchange is one message from a client to a partner, and its step is the result of sending it
-    exchanges: list[_Exchange] = []
-    for client in clients:
-        exchanges += [_Exchange(client, clients_by_name[name], step) for name, step in client.messages]
+    exchanges = _exchanges_between(clients_by_name)
     # a message that could not be tried proves nothing, so it is a gap
     yield from _gaps_of_steps(results, [_ClientStep(exchange.client, exchange.step) for exchange in exchanges])
     # the probe cannot test the pairs with a node that it has not found
     if _may_lack_nodes(cluster):
         yield Gap(None, _NO_PAIRS)
+    yield from _blame_clients(results, list(clients_by_name.values()), _failures_to_report(exchanges))
 
+
+def _exchanges_between(clients_by_name: dict[str, ProbeClient]) -> list[_Exchange]:
+    """Return one exchange for each message that a client was to send to another, with the result of sending it."""
+    exchanges: list[_Exchange] = []
+    for client in clients_by_name.values():
+        exchanges += [_Exchange(client, clients_by_name[name], step) for name, step in client.messages]
+    return exchanges
+
+
+def _failures_to_report(exchanges: list[_Exchange]) -> list[_Exchange]:
+    """Return the failed exchanges of messages between nodes, or, if there are none, those with public addresses.
+
+    A public address leads to one of the nodes. While nodes cannot reach each other, its failures say nothing new.
+    """
     failures = [exchange for exchange in exchanges if exchange.step.is_fault]
-    # a public address fails with the node that it leads to, so it counts only if the nodes reach each other
     between_nodes = [failure for failure in failures if not failure.client.is_public and not failure.partner.is_public]
-    unexplained = between_nodes or failures
-    # blame the client with the most failures for all of them, and repeat that with the other failures
+    return between_nodes or failures
+
+
+def _blame_clients(results: ProbeResults, clients: list[ProbeClient], failures: list[_Exchange]) -> Iterator[Finding]:
+    """Group lost messages into few findings, each of which blames one client.
+
+    The client that takes part in the most failures is blamed for all of those. That is repeated with the remaining
+    failures. If node1 reaches neither node2 nor node3, there is thus one finding, about node1.
+    """
+    unexplained = failures
     while unexplained:
         culprit = _client_with_most_failures(clients, unexplained)
         its_failures = [failure for failure in unexplained if failure.involves(culprit)]
@@ -181,19 +202,13 @@ def _lost_messages_finding(
 ) -> Finding:
     """Return the finding that the client ``culprit`` cannot exchange messages with the other ends of its ``failures``.
 
-    Each client of the probe is connected to one node, or to a public address. The title names the partners at public
-    addresses only if no partner is a node.
+    Each client of the probe is connected to one node, or to a public address. If the culprit is connected to a node,
+    the finding also concerns the nodes of its partners. If it is connected to a public address, the finding concerns
+    the nodes that refused the probe's login, because the address may lead to one of them.
     """
-    partners = []
-    for client in clients:
-        is_involved = any(failure.involves(client) for failure in failures)
-        if is_involved and client is not culprit:
-            partners.append(client)
-    named_partners = [partner for partner in partners if not partner.is_public] or partners
-    partner_names = listing(partner.name for partner in named_partners) if named_partners else "each other"
-    # Further nodes that the finding concerns. For a node, these are its partners. A public address can instead lead to
-    # a node that the probe could not log in to
-    other_suspects = _nodes_refusing_login(results) if culprit.is_public else named_partners
+    partners = _partners_to_name(clients, culprit, failures)
+    partner_names = listing(partner.name for partner in partners) if partners else "each other"
+    other_suspects = _nodes_refusing_login(results) if culprit.is_public else partners
     return node_finding(
         title=f"Clients of {culprit.name} cannot exchange messages with {partner_names}",
         detail=_failure_sentence(failures[0].step),
@@ -204,6 +219,16 @@ def _lost_messages_finding(
         ),
         remedies=_DIAGNOSE,
     )
+
+
+def _partners_to_name(clients: list[ProbeClient], culprit: ProbeClient, failures: list[_Exchange]) -> list[ProbeClient]:
+    """Return the clients at the other end of the culprit's failures. Public addresses count only if none is a node."""
+    partners = []
+    for client in clients:
+        is_involved = any(failure.involves(client) for failure in failures)
+        if is_involved and client is not culprit:
+            partners.append(client)
+    return [partner for partner in partners if not partner.is_public] or partners
 
 
 @check(
@@ -248,7 +273,11 @@ def probe_bucket(cluster: Cluster) -> Iterator[Finding | Gap]:
         why_not_tried = Missing.of(Reason.INTERRUPTED) if clients else _NO_CLIENT
         yield Gap(None, bucket.create.failure or why_not_tried)
         return
+    yield from _judge_writes_and_reads(results, clients)
 
+
+def _judge_writes_and_reads(results: ProbeResults, clients: list[ProbeClient]) -> Iterator[Finding | Gap]:
+    """Report the clients that could not write or read a key of the probe's bucket. An inconclusive step is a gap."""
     writes = [_ClientStep(client, client.write) for client in clients]
     reads = [_ClientStep(client, client.read) for client in clients]
     # without any written key there is nothing to read, so the reads are not gaps then

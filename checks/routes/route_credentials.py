@@ -84,14 +84,11 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
     presented = {name: Seen(_presented_credentials(settings[name]), configs[name].where) for name in settings}
     difference = _first_difference(required, presented)
     if difference is None:
-        has_unread_nodes = len(settings) < len(cluster.nodes)
         # the files that were read agree, but an unread one may differ, which only the logs can show
-        if has_unread_nodes:
+        if len(settings) < len(cluster.nodes):
             yield from _findings_from_logs(cluster)
         return
-    is_login_required = any(credentials.value for credentials in required.values())
-    # a difference is harmless if no node demands a login, or if the differing nodes are connected
-    if not is_login_required or _are_connected_anyway(cluster, difference.groups):
+    if _is_harmless(cluster, difference, required):
         return
     refusals = _logged_refusals(cluster)
     # the fault is proven by a logged refusal, or if a node sends one password to peers that demand different ones
@@ -99,7 +96,22 @@ def route_authorization(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield _difference_finding(cluster, difference, settings, refusals)
     else:
         # Each node may require a password of its own, and the others may present it. Only the logs can tell.
-        yield from (Gap(node.name, node.log) for node in cluster.nodes if isinstance(node.log, Missing))
+        yield from _gaps_of_unread_logs(cluster)
+
+
+def _is_harmless(cluster: Cluster, difference: _Difference, required: _Credentials) -> bool:
+    """Tell whether route credentials may differ: no node demands a login, or the differing nodes are connected."""
+    is_login_required = any(credentials.value for credentials in required.values())
+    return not is_login_required or _are_connected_anyway(cluster, difference.groups)
+
+
+def _gaps_of_unread_logs(cluster: Cluster) -> Iterator[Gap]:
+    return (Gap(node.name, node.log) for node in cluster.nodes if isinstance(node.log, Missing))
+
+
+def _isolated_among(cluster: Cluster, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return those of the named nodes that have no open route at all."""
+    return tuple(node.name for node in cluster.nodes if node.name in names and not is_connected(cluster, node))
 
 
 def _first_difference(required: _Credentials, presented: _Credentials) -> _Difference | None:
@@ -152,10 +164,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
     disconnected = nodes_apart(cluster, logging_nodes)
     if not disconnected:
         return
-    isolated = tuple(
-        node.name for node in cluster.nodes if node.name in disconnected and not is_connected(cluster, node)
-    )
-    nodes = isolated or disconnected
+    nodes = _isolated_among(cluster, disconnected) or disconnected
     if unread_nodes := unread(cluster, Kind.NATS_CONFIG):
         remedy = find_out(cluster, unread_nodes, "which node must change")
     else:

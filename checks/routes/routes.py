@@ -115,17 +115,22 @@ def _cluster_name_finding(cluster: Cluster, names: dict[str, Seen[str]], nameles
         subject=Subject("cluster", "cluster.name"),
         from_settings=("cluster.name",),
         nodes=nodes,
-        evidence=(
-            *(EvidenceEntry(node, seen.where, expected, seen.value) for node, seen in sorted(names.items())),
-            *(
-                EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name")
-                for node in nameless_nodes
-            ),
-        ),
+        evidence=_cluster_name_evidence(names, nameless_nodes, expected),
         # A node that runs alone loses its own streams when it joins. So if the store of a nameless node was not read,
         # the remedy is to read it, instead of the repair
         remedies=read_first(cluster, Kind.STORE, "which data it has", nameless) or repair,
     )
+
+
+def _cluster_name_evidence(
+    names: dict[str, Seen[str]], nameless_nodes: list[Node], expected: str
+) -> tuple[EvidenceEntry, ...]:
+    """Return an entry for each node that has a cluster name, and then for each node that has none."""
+    with_name = [EvidenceEntry(node, seen.where, expected, seen.value) for node, seen in sorted(names.items())]
+    without_name = [
+        EvidenceEntry(node.name, node.cluster_name.where, expected, "no cluster name") for node in nameless_nodes
+    ]
+    return (*with_name, *without_name)
 
 
 def _most_common(names: Iterable[str]) -> str | None:
@@ -193,22 +198,30 @@ def route_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     # the sets of nodes that chains of configured routes join; they are unknown unless the routes of all nodes are known
     groups = _configured_groups(cluster) if not gaps else []
     for node in cluster.nodes:
-        if node.name not in routes_by_node:
-            continue
-        routes = routes_by_node[node.name]
-        _, nodes_without_route = wrong_routes(cluster, node)
-        for other in nodes_without_route:
-            address = address_of(cluster, other) or listen_address(cluster, other)
-            listed = ", ".join(route.address for route in routes.value) or "no routes"
-            detail, severity = _consequence(cluster, node, node_of(cluster, other), groups)
-            yield node_finding(
-                title=f"The configuration of {node.name} lists no route to {other}",
-                detail=f"It is missing in cluster.routes. {detail}",
-                subject=Subject("route", f"{node.name} -> {other}"),
-                evidence=EvidenceEntry(node.name, routes.where, f"a route to {address or other}", listed),
-                remedies=_add_route(node.name, other, address),
-                severity=severity,
-            )
+        if node.name in routes_by_node:
+            yield from _missing_route_findings(cluster, node, routes_by_node[node.name], groups)
+
+
+def _missing_route_findings(
+    cluster: Cluster, node: Node, routes: Seen[tuple[ConfiguredRoute, ...]], groups: list[tuple[str, ...]]
+) -> Iterator[Finding]:
+    """Yield a finding for each other node to which none of the configured ``routes`` of ``node`` leads.
+
+    ``groups`` are the sets of nodes that chains of configured routes join. They show whether the cluster is split.
+    """
+    _, nodes_without_route = wrong_routes(cluster, node)
+    for other in nodes_without_route:
+        address = address_of(cluster, other) or listen_address(cluster, other)
+        listed = ", ".join(route.address for route in routes.value) or "no routes"
+        detail, severity = _consequence(cluster, node, node_of(cluster, other), groups)
+        yield node_finding(
+            title=f"The configuration of {node.name} lists no route to {other}",
+            detail=f"It is missing in cluster.routes. {detail}",
+            subject=Subject("route", f"{node.name} -> {other}"),
+            evidence=EvidenceEntry(node.name, routes.where, f"a route to {address or other}", listed),
+            remedies=_add_route(node.name, other, address),
+            severity=severity,
+        )
 
 
 def _only_shared_address(routes_by_node: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> str | None:
@@ -233,11 +246,7 @@ def _consequence(
     """
     are_in_different_groups = any(node.name in group and other.name not in group for group in groups)
     if are_in_different_groups:
-        if are_connected(node, other):
-            return "The nodes are connected now, but no chain of configured routes joins them.", Severity.ERROR
-        if isinstance(node.routes, Seen) or isinstance(other.routes, Seen):
-            return "The configured routes do not connect all nodes, so the cluster is split.", Severity.ERROR
-        return "The configured routes do not connect all nodes, so the cluster cannot form from them.", Severity.ERROR
+        return _describe_split(node, other), Severity.ERROR
     # the nodes know each other through a third one, but have failed to connect
     if _never_met(cluster, node, other.name):
         return (
@@ -251,15 +260,21 @@ def _consequence(
     return f"{node.name} finds {other.name} only while a third node is up.", None
 
 
+def _describe_split(node: Node, other: Node) -> str:
+    """Say what it means that no chain of configured routes joins two nodes, given the routes that they have open."""
+    if are_connected(node, other):
+        return "The nodes are connected now, but no chain of configured routes joins them."
+    if isinstance(node.routes, Seen) or isinstance(other.routes, Seen):
+        return "The configured routes do not connect all nodes, so the cluster is split."
+    return "The configured routes do not connect all nodes, so the cluster cannot form from them."
+
+
 def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tuple[ConfiguredRoute, ...]]]) -> Finding:
     """Return the finding for nodes whose only configured route is one shared ``address``, such as a load balancer.
 
     It is an error if connections between the nodes are missing already.
     """
-    reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
-    is_split = not all(are_connected(first, second) for first, second in combinations(reporting, 2))
-    # a route is a pool of several connections, and can lack some of them
-    is_split |= any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
+    is_split = _are_connections_missing(cluster)
     consequence = "Connections are missing now." if is_split else "The cluster can split at any restart."
     return node_finding(
         title=f"The configurations list no routes between the nodes, only to {address}",
@@ -277,6 +292,14 @@ def _through_balancer(cluster: Cluster, address: str, routes: dict[str, Seen[tup
         # earlier releases reported each pair of nodes, and mutes of those findings still apply
         former_subjects=tuple(Subject("route", f"{first} -> {second}") for first, second in permutations(routes, 2)),
     )
+
+
+def _are_connections_missing(cluster: Cluster) -> bool:
+    """Tell whether two servers that report their routes are not connected, or a route lacks part of its pool."""
+    reporting = [node for node in cluster.nodes if isinstance(node.routes, Seen)]
+    are_all_connected = all(are_connected(first, second) for first, second in combinations(reporting, 2))
+    is_any_pool_incomplete = any(lacks_connections(cluster, pair) for pair in route_ends(cluster))
+    return not are_all_connected or is_any_pool_incomplete
 
 
 def _never_met(cluster: Cluster, node: Node, name: str) -> bool:
@@ -353,21 +376,35 @@ def route_unreachable(cluster: Cluster) -> Iterator[Finding | Gap]:
     failing_by_address: dict[str, list[_FailingRoute]] = {}
     for node in cluster.nodes:
         for route in items_of(node.configured_routes):
-            # the probe is the doctor's own connection to the address of the route
-            probe = route.probe
-            if isinstance(probe, Seen) or _has_other_finding(cluster, node, route, loopback_nodes):
-                continue  # it responds, or is reported as loopback above or as a former address by RT005
-            if probe.state is State.NOT_ASKED:
-                yield Gap(node.name, probe)
-            elif not _is_needed_and_broken(cluster, node, route):
-                continue  # the servers are connected, so only the doctor cannot reach the address
-            elif probe.state in _INCONCLUSIVE_STATES or _is_overloaded(cluster, route, probe):
-                # an interrupted probe, or a server that is too slow for any request, does not show a broken route
-                yield Gap(node.name, probe)
-            else:
-                failing_by_address.setdefault(route.address, []).append(_FailingRoute(node.name, route, probe))
+            problem = _judge_route(cluster, node, route, loopback_nodes)
+            if isinstance(problem, Gap):
+                yield problem
+            elif problem is not None:
+                failing_by_address.setdefault(route.address, []).append(problem)
     for _, failing_routes in sorted(failing_by_address.items()):
         yield _unreachable_finding(cluster, failing_routes, has_unread_nodes=len(routes_by_node) < cluster.size)
+
+
+def _judge_route(
+    cluster: Cluster, node: Node, route: ConfiguredRoute, loopback_nodes: set[str]
+) -> _FailingRoute | Gap | None:
+    """Judge a configured route by its probe, which is the doctor's own connection to the address of the route.
+
+    Return the route if it is broken, a gap if the probe proves nothing, and ``None`` if there is nothing to report.
+    """
+    probe = route.probe
+    if isinstance(probe, Seen):
+        return None  # the address responds
+    if _has_other_finding(cluster, node, route, loopback_nodes):
+        return None  # another finding reports that the target listens only on loopback, or has a new address
+    if probe.state is State.NOT_ASKED:
+        return Gap(node.name, probe)
+    if not _is_needed_and_broken(cluster, node, route):
+        return None  # the servers are connected, so only the doctor cannot reach the address
+    if probe.state in _INCONCLUSIVE_STATES or _is_overloaded(cluster, route, probe):
+        # an interrupted probe, or a server that is too slow for any request, does not show a broken route
+        return Gap(node.name, probe)
+    return _FailingRoute(node.name, route, probe)
 
 
 def _has_other_finding(cluster: Cluster, node: Node, route: ConfiguredRoute, loopback_nodes: set[str]) -> bool:
@@ -394,9 +431,7 @@ def _is_needed_and_broken(cluster: Cluster, node: Node, route: ConfiguredRoute) 
 def _unreachable_finding(cluster: Cluster, failing_routes: list[_FailingRoute], *, has_unread_nodes: bool) -> Finding:
     """Return the finding for the routes to one unreachable address. It is a warning if all of them are still open.
 
-    The finding is about the target if that is down or several nodes fail to reach it, else about the dialling node.
-
-    With ``has_unread_nodes``, it is about both in the second case.
+    If the node at that address is down, the remedy is to start it. Otherwise it is to test or correct the address.
     """
     first = failing_routes[0]
     address = first.route.address
@@ -411,13 +446,7 @@ def _unreachable_finding(cluster: Cluster, failing_routes: list[_FailingRoute], 
     else:
         title = f"The route to {target_name} at {address} is unreachable"
         remedies = _probe_or_correct(cluster, first.route, dialling_nodes)
-    if targets and (is_target_down or len(failing_routes) > 1):
-        nodes = targets
-    elif has_unread_nodes:
-        # the same route may fail on the nodes that were not read
-        nodes = (*dialling_nodes, *targets)
-    else:
-        nodes = dialling_nodes
+    nodes = _nodes_to_blame(dialling_nodes, targets, is_target_down=is_target_down, has_unread_nodes=has_unread_nodes)
     # a route that the servers opened earlier can still work, although its address is unreachable
     are_all_open = all(is_open(cluster, failing.node, failing.route) for failing in failing_routes)
     return node_finding(
@@ -432,6 +461,21 @@ def _unreachable_finding(cluster: Cluster, failing_routes: list[_FailingRoute], 
         remedies=remedies,
         severity=Severity.WARNING if are_all_open else None,
     )
+
+
+def _nodes_to_blame(
+    dialling_nodes: tuple[str, ...], targets: tuple[str, ...], *, is_target_down: bool, has_unread_nodes: bool
+) -> tuple[str, ...]:
+    """Choose which end of an unreachable route its finding is about.
+
+    It is the target if that is down or several nodes fail to reach it. Otherwise it is the dialling node. If some nodes
+    were not read, they may fail to reach the target too, so both ends are named.
+    """
+    if targets and (is_target_down or len(dialling_nodes) > 1):
+        return targets
+    if has_unread_nodes:
+        return (*dialling_nodes, *targets)
+    return dialling_nodes
 
 
 class _RouteListener(NamedTuple):
@@ -460,27 +504,39 @@ def _listens_locally(cluster: Cluster, node: Node) -> Finding | None:
 def _possible_loopback_listener(node: Node) -> _RouteListener | None:
     """Return where a node listens for routes if that is, or may be, a loopback address; else ``None``.
 
-    A host name may be one, because Debian gives a machine's own name the address 127.0.1.1. The address comes from the
-    running server, else from nats.config; a name counts only if the server reports it. If both sources exist, they must
-    agree.
+    A host name may be a loopback address, because Debian gives a machine's own name the address 127.0.1.1. If the
+    server reports the address and nats.config sets one too, they must agree: for a server in a container, the file that
+    the doctor has read can be about other addresses.
     """
-    cluster_block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
-    configured = cluster_block.listen if cluster_block is not None else None
-    if isinstance(node.server, Seen):
-        host = node.server.value.cluster_host
-        is_name = bool(host) and not is_address(host) and not is_loopback(host)
-        listener = _RouteListener(host, node.server.value.cluster_port, node.server.where, is_name)
-    elif configured is not None:
-        listener = _RouteListener(configured.host or "", configured.port, configured.where)
+    configured = _configured_listener(node)
+    listener = _reported_listener(node) or configured
+    if listener is None:
+        return None
+    if listener.is_name:
+        does_file_agree = configured is None or configured.host == listener.host
+    elif is_loopback(listener.host):
+        does_file_agree = configured is None or is_loopback(configured.host)
     else:
         return None
-    if not listener.is_name and not is_loopback(listener.host):
-        return None
-    if configured is None:
-        return listener
-    # the server of a container can be seen through a file that is about other addresses
-    does_file_agree = configured.host == listener.host if listener.is_name else is_loopback(configured.host or "")
     return listener if does_file_agree else None
+
+
+def _reported_listener(node: Node) -> _RouteListener | None:
+    """Return where the running server listens for routes, or ``None`` if it has not reported that."""
+    if not isinstance(node.server, Seen):
+        return None
+    host = node.server.value.cluster_host
+    is_name = bool(host) and not is_address(host) and not is_loopback(host)
+    return _RouteListener(host, node.server.value.cluster_port, node.server.where, is_name)
+
+
+def _configured_listener(node: Node) -> _RouteListener | None:
+    """Return the route address in a node's nats.config, or ``None``. A host name in the file never sets ``is_name``."""
+    cluster_block = node.nats_config.value.cluster if isinstance(node.nats_config, Seen) else None
+    if cluster_block is None or cluster_block.listen is None:
+        return None
+    listen = cluster_block.listen
+    return _RouteListener(listen.host or "", listen.port, listen.where)
 
 
 def _is_refused_by(node: Node, target: Node) -> bool:

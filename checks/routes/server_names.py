@@ -62,10 +62,10 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     nodes_by_name: dict[str, list[str]] = {}
     for node in cluster.nodes:
         seen = server_names.get(node.name)
-        reports_only_id = seen is not None and _is_id(node, seen.value)
-        if seen is not None and not reports_only_id:
+        is_nameless = _is_nameless(node, seen)
+        if seen is not None and not is_nameless:
             nodes_by_name.setdefault(seen.value, []).append(node.name)
-        elif is_clustered and (reports_only_id or is_absent(node.server_name)):
+        if is_nameless and is_clustered:
             yield node_finding(
                 title=f"{node.name} has no server_name",
                 detail="Without a name in nats.config, the server will not return as the same peer of the meta group.",
@@ -75,6 +75,13 @@ def server_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     for name, nodes in sorted(nodes_by_name.items()):
         if len(nodes) > 1:
             yield from _shared_name_findings(cluster, name, tuple(nodes), server_names)
+
+
+def _is_nameless(node: Node, name: Seen[str] | None) -> bool:
+    """Tell whether a node certainly has no server_name: its file sets none, or the reported ``name`` is its id."""
+    if name is None:
+        return is_absent(node.server_name)
+    return _is_id(node, name.value)
 
 
 def _is_id(node: Node, name: str) -> bool:

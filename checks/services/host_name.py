@@ -5,11 +5,13 @@ from __future__ import annotations
 from itertools import chain
 
 from symphony_doctor.api import (
+    Certificate,
     ClientPath,
     Cluster,
     EvidenceEntry,
     Finding,
     Gap,
+    Iterable,
     Iterator,
     Kind,
     Located,
@@ -26,6 +28,7 @@ from symphony_doctor.api import (
     Severity,
     State,
     Subject,
+    SymphonyConfig,
     check,
     is_address,
 )
@@ -73,38 +76,57 @@ def external_host_name(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `curl https://NAME/api/v1/ping` succeeds without -k, and an extension connects.
     """
     configs = yield from require(cluster, lambda node: node.symphony_config)
-    host_names: dict[str, Located[str]] = {}
-    for config in configs.values():
-        host_names |= {candidate.value: candidate for candidate in config.value.host_names}
-    # the name is known only if exactly one claim looks like a host name. Without any config, the gaps exist already
-    if len(host_names) != 1:
-        if configs:
-            yield Gap(None, _NO_SINGLE_HOST_NAME)
+    if not configs:
         return
-    (name,) = host_names.values()
+    name = _only_host_name(configs.values())
+    if name is None:
+        yield Gap(None, _NO_SINGLE_HOST_NAME)
+        return
 
     yield from gaps_of(cluster, Kind.CERTIFICATES)
-    # for each node with a known client certificate: whether extensions accept it, and its evidence
+    # for each node with a known certificate on its client port: whether extensions accept it, and its evidence
     certificates = list(filter(None, (_judge_certificate(node, name.value) for node in cluster.nodes)))
     if refused_certificates := [entry for is_valid, entry in certificates if not is_valid]:
         yield _not_in_certificate(name, refused_certificates)
 
-    # these sources are optional, so they are a gap only if they were requested and failed
+    yield from _gaps_of_proxy_sources(cluster)
+    listeners = _ui_listeners(cluster)
+    public_paths = _public_ui_paths(cluster)
+    if sites_served_instead := _other_sites(name.value, listeners, public_paths):
+        yield _not_in_proxy(name, sites_served_instead)
+    if not (certificates or listeners or _certificates_by_url(public_paths)):
+        yield Gap(None, _NOTHING_TO_COMPARE)
+
+
+def _only_host_name(configs: Iterable[Seen[SymphonyConfig]]) -> Located[str] | None:
+    """Return the external host name, or ``None`` unless the nodes' JWTs contain exactly one host name."""
+    host_names: dict[str, Located[str]] = {}
+    for config in configs:
+        host_names |= {candidate.value: candidate for candidate in config.value.host_names}
+    if len(host_names) != 1:
+        return None
+    (name,) = host_names.values()
+    return name
+
+
+def _gaps_of_proxy_sources(cluster: Cluster) -> Iterator[Gap]:
+    """Yield a gap if the proxy's files or the public addresses, which are optional, were requested and not read."""
     for optional_source in (cluster.load_balancers, cluster.client_paths):
         if isinstance(optional_source, Missing) and optional_source.state is not State.NOT_ASKED:
             yield Gap(None, optional_source)
-    listeners = _ui_listeners(cluster)
-    public_paths = [
+
+
+def _public_ui_paths(cluster: Cluster) -> list[ClientPath]:
+    """Return the doctor's HTTP connections to the public addresses that have a domain name."""
+    return [
         path
         for path in items_of(cluster.client_paths)
         if path.is_public and path.protocol is Protocol.HTTP and _is_domain(path.host)
     ]
-    # the names that the proxy serves instead; empty if it may serve this name too
-    if sites := _other_sites(name.value, listeners, public_paths):
-        yield _not_in_proxy(name, sites)
-    has_public_certificate = any(isinstance(path.certificate, Seen) for path in public_paths)
-    if not (certificates or listeners or has_public_certificate):
-        yield Gap(None, _NOTHING_TO_COMPARE)
+
+
+def _certificates_by_url(paths: list[ClientPath]) -> dict[str, Certificate]:
+    return {path.url: path.certificate.value for path in paths if isinstance(path.certificate, Seen)}
 
 
 def _ui_listeners(cluster: Cluster) -> list[ProxyListener]:
@@ -121,22 +143,35 @@ def _other_sites(name: str, listeners: list[ProxyListener], paths: list[ClientPa
     They are from the ``listeners`` in its file, else from the certificates at the public addresses in ``paths``.
     Return nothing if the proxy may serve ``name`` too.
     """
-    configured_names = chain.from_iterable(listener.names for listener in listeners)
-    is_configured = any(_serves(pattern, name) for pattern in configured_names)
     # the connection to a public address with this name has its own checks
     is_public_address = any(path.host == name for path in paths)
-    if is_configured or is_public_address:
+    if _is_configured(name, listeners) or is_public_address:
         return {}
-    certificates = {path.url: path.certificate.value for path in paths if isinstance(path.certificate, Seen)}
-    # a proxy with a default site, or whose file is unknown, serves the name if its certificate has it
-    may_take_any_name = not listeners or any(listener.takes_other_names for listener in listeners)
-    if may_take_any_name and any(certificate.is_valid_for(name) for certificate in certificates.values()):
+    certificates = _certificates_by_url(paths)
+    if _is_served_by_default_site(name, listeners, certificates.values()):
         return {}
-    # The file shows the served names only if every listener has a domain name. A site without one, such as nginx's _ or
-    # localhost, is meant for every name, so then only the certificates show them
-    if listeners and all(any(map(_is_domain, listener.names)) for listener in listeners):
+    if _do_all_have_domains(listeners):
         return {listener.where: listener.names for listener in listeners}
     return {url: certificate.names for url, certificate in certificates.items() if certificate.names}
+
+
+def _is_configured(name: str, listeners: list[ProxyListener]) -> bool:
+    patterns = chain.from_iterable(listener.names for listener in listeners)
+    return any(_serves(pattern, name) for pattern in patterns)
+
+
+def _is_served_by_default_site(name: str, listeners: list[ProxyListener], certificates: Iterable[Certificate]) -> bool:
+    """Tell whether a proxy with a default site, or with an unknown file, presents a certificate for ``name``."""
+    may_take_any_name = not listeners or any(listener.takes_other_names for listener in listeners)
+    return may_take_any_name and any(certificate.is_valid_for(name) for certificate in certificates)
+
+
+def _do_all_have_domains(listeners: list[ProxyListener]) -> bool:
+    """Tell whether a proxy's file shows the names that it serves, because every listener has a domain name.
+
+    A site without a domain name, such as nginx's ``_`` or localhost, is meant for every name.
+    """
+    return bool(listeners) and all(any(map(_is_domain, listener.names)) for listener in listeners)
 
 
 def _is_domain(host: str) -> bool:
@@ -149,6 +184,7 @@ def _judge_certificate(node: Node, name: str) -> tuple[bool, EvidenceEntry] | No
     It must contain ``name`` or an advertised NATS host. Return ``None`` if no certificate with its names is known.
     """
     advertised_hosts = [address.host for address in node.ui.value.advertised] if isinstance(node.ui, Seen) else []
+    # a certificate that the port has presented (``live``) takes precedence over one that was read from a file
     ports_before_files = sorted(items_of(node.certificates), key=lambda entry: not entry.live)
     for entry in ports_before_files:
         if entry.port is Port.CLIENT and isinstance(entry.certificate, Seen):

@@ -65,19 +65,34 @@ def websocket_refuses_browsers(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: reload the user interface; the network tab of the browser shows status 101 for the WebSocket.
     """
     paths = {path.node: path for path in cluster.client_paths.get() if path.source is PathSource.NODE}
-    # the 403 must come from the NATS server itself, not from a proxy
-    refusing_origin = {name: path for name, path in paths.items() if path.status == _FORBIDDEN and path.is_from_server}
-    demanding_certificate = {name: path for name, path in paths.items() if path.wants_certificate}
-    public_paths = _public_websockets(cluster)
-    does_public_address_work = any(path.failure is None for path in public_paths)
-    # if the public address works, its load balancer presents the certificate
-    if demanding_certificate and not does_public_address_work:
-        yield _demands_certificate(list(demanding_certificate.values()), public_paths)
+    refusing_origin = {name: path for name, path in paths.items() if _is_origin_refused(path)}
+    yield from _client_certificate_findings(cluster, [path for path in paths.values() if path.wants_certificate])
     for node in cluster.nodes:
-        if node.name not in refusing_origin and node.name not in demanding_certificate:
-            yield from _websocket_gaps(node, paths.get(node.name))
+        path = paths.get(node.name)
+        if not _refuses_browsers(path):
+            yield from _websocket_gaps(node, path)
     if refusing_origin:
         yield _refuses_origin(refusing_origin)
+
+
+def _is_origin_refused(path: ClientPath) -> bool:
+    """Tell whether the NATS server itself, and not a proxy, answered the WebSocket handshake with HTTP 403."""
+    return path.status == _FORBIDDEN and path.is_from_server
+
+
+def _refuses_browsers(path: ClientPath | None) -> bool:
+    return path is not None and (_is_origin_refused(path) or path.wants_certificate)
+
+
+def _client_certificate_findings(cluster: Cluster, demanding_paths: list[ClientPath]) -> Iterator[Finding]:
+    """Report the WebSocket ports that demand a client certificate, unless the public address works.
+
+    If it works, the load balancer presents the certificate, and browsers need none.
+    """
+    public_paths = _public_websockets(cluster)
+    does_public_address_work = any(path.failure is None for path in public_paths)
+    if demanding_paths and not does_public_address_work:
+        yield _demands_certificate(demanding_paths, public_paths)
 
 
 def _websocket_gaps(node: Node, path: ClientPath | None) -> Iterator[Gap]:
@@ -177,31 +192,48 @@ def advertised_address_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     # each path is the result of a connection to one advertised address
     paths = [path for path in cluster.client_paths.get() if path.source is PathSource.ADVERTISED]
-    reached_servers = {
-        path.greeting.server_name for path in paths if path.greeting is not None and path.failure is None
-    }
-    advertised_urls: set[str] = set()
+    advertised_urls = _advertised_urls(cluster)
+    unreached_nodes = _unreached_nodes(cluster, paths) if advertised_urls else set()
     for node in cluster.nodes:
-        if isinstance(node.greeting, Seen):
-            advertised_urls.update(node.greeting.value.connect_urls)
-    for node in cluster.nodes:
-        path = next((path for path in paths if path.node == node.name), None)
-        # no address is attributed to this node. That is a gap, unless some address has reached its server anyway
-        if path is None:
-            if advertised_urls and node.peer_name not in reached_servers:
-                yield _port_gap(f"no advertised address leads to {node.name} from this machine")
-        # the symptom is empty if the address works, or if it may work from the network of the clients
-        elif symptom := _symptom(cluster, node, path):
-            yield _advertised_address_finding(node.name, path, symptom)
-        elif path.failure is not None:
-            yield _port_gap(path.failure.why)
+        path = _path_to(node, paths)
+        if path is not None:
+            yield from _judge_advertised_address(cluster, node, path)
+        elif node.name in unreached_nodes:
+            yield _port_gap(f"no advertised address leads to {node.name} from this machine")
     # a running server that no advertised address reaches may be behind NAT
-    are_all_up = all(node.is_up for node in cluster.nodes)
-    is_any_unreached = any(node.peer_name not in reached_servers for node in cluster.nodes)
-    if advertised_urls and are_all_up and is_any_unreached:
+    if unreached_nodes and all(node.is_up for node in cluster.nodes):
         yield from _behind_nat(cluster, sorted(advertised_urls))
     # a separate note: a public WebSocket with TLS hands browsers the addresses of ports without TLS
     yield from _bypassed_load_balancer(cluster)
+
+
+def _advertised_urls(cluster: Cluster) -> set[str]:
+    """Return all addresses that the servers hand to clients in their greetings."""
+    urls: set[str] = set()
+    for node in cluster.nodes:
+        if isinstance(node.greeting, Seen):
+            urls.update(node.greeting.value.connect_urls)
+    return urls
+
+
+def _unreached_nodes(cluster: Cluster, paths: list[ClientPath]) -> set[str]:
+    """Return the nodes whose server has not greeted the doctor on any successful connection in ``paths``."""
+    reached_servers = {
+        path.greeting.server_name for path in paths if path.greeting is not None and path.failure is None
+    }
+    return {node.name for node in cluster.nodes if node.peer_name not in reached_servers}
+
+
+def _path_to(node: Node, paths: list[ClientPath]) -> ClientPath | None:
+    return next((path for path in paths if path.node == node.name), None)
+
+
+def _judge_advertised_address(cluster: Cluster, node: Node, path: ClientPath) -> Iterator[Finding | Gap]:
+    """Report an advertised address that fails for every client. One that may fail only from here is a gap."""
+    if symptom := _symptom(cluster, node, path):
+        yield _advertised_address_finding(node.name, path, symptom)
+    elif path.failure is not None:
+        yield _port_gap(path.failure.why)
 
 
 def _advertised_address_finding(node: str, path: ClientPath, symptom: str) -> Finding:
@@ -219,17 +251,13 @@ def _advertised_address_finding(node: str, path: ClientPath, symptom: str) -> Fi
 def _behind_nat(cluster: Cluster, urls: list[str]) -> Iterator[Finding]:
     """Report servers behind NAT: they advertise the addresses of their own interfaces, but peers see other addresses.
 
-    ``urls`` are the addresses that the servers advertise to clients. A node's outer hosts are the remote addresses of
-    its peers' routes to it. A node is behind NAT if it listens on all interfaces, and none of its outer hosts is
-    advertised.
+    ``urls`` are the addresses that the servers advertise to clients. A node is behind NAT if it listens on all
+    interfaces, and none of the hosts at which its peers see it is advertised.
     """
     outer_hosts_by_node = {}
     for node in cluster.nodes:
-        routes_to_node = chain.from_iterable(routes_between(peer, node) for peer in cluster.nodes)
-        hosts_seen_by_peers = (connection.host for connection in connections_of(routes_to_node))
-        outer_hosts = {host for host in hosts_seen_by_peers if host and not is_loopback(host)}
-        listens_everywhere = isinstance(node.server, Seen) and node.server.value.client_host in ALL_INTERFACES
-        if listens_everywhere and outer_hosts and outer_hosts.isdisjoint(map(host_of, urls)):
+        outer_hosts = _hosts_seen_by_peers(cluster, node)
+        if _listens_on_all_interfaces(node) and outer_hosts and outer_hosts.isdisjoint(map(host_of, urls)):
             outer_hosts_by_node[node.name] = listing(sorted(outer_hosts))
     # if all nodes have the same outer address, that can be a proxy for the routes instead of NAT
     if len(set(outer_hosts_by_node.values())) > 1:
@@ -245,23 +273,27 @@ def _behind_nat(cluster: Cluster, urls: list[str]) -> Iterator[Finding]:
         )
 
 
+def _hosts_seen_by_peers(cluster: Cluster, node: Node) -> set[str]:
+    """Return the remote hosts of the routes that the other servers have to a node, without loopback addresses."""
+    routes_to_node = chain.from_iterable(routes_between(peer, node) for peer in cluster.nodes)
+    hosts = (connection.host for connection in connections_of(routes_to_node))
+    return {host for host in hosts if host and not is_loopback(host)}
+
+
+def _listens_on_all_interfaces(node: Node) -> bool:
+    return isinstance(node.server, Seen) and node.server.value.client_host in ALL_INTERFACES
+
+
 def _bypassed_load_balancer(cluster: Cluster) -> Iterator[Finding]:
     """Yield a note if a public WebSocket with TLS hands browsers the addresses of the nodes' ports without TLS.
 
     A browser that has connected with wss:// cannot use these addresses.
     """
-    node_paths = [path for path in cluster.client_paths.get() if path.source is PathSource.NODE]
-    # the advertised addresses are useless only if no node's own WebSocket port has TLS
-    if not node_paths or any(path.url.startswith("wss:") for path in node_paths):
+    node_ports = _websocket_ports_if_none_has_tls(cluster)
+    if not node_ports:
         return
-    node_ports = {_port_in(path.url) for path in node_paths}
     for path in _public_websockets(cluster):
-        if path.greeting is None or path.is_foreign or not path.url.startswith("wss:"):
-            continue  # no node has greeted a browser with TLS here
-        # the advertised addresses with the port of a node, other than the public address itself
-        direct_urls = [
-            url for url in path.greeting.connect_urls if _port_in(url) in node_ports and f"//{url}" not in path.url
-        ]
+        direct_urls = _direct_urls_sent_over_tls(path, node_ports)
         if direct_urls:
             yield node_finding(
                 title="The servers hand browsers addresses that bypass the load balancer",
@@ -277,6 +309,24 @@ def _bypassed_load_balancer(cluster: Cluster) -> Iterator[Finding]:
             return  # one note covers the whole cluster
 
 
+def _websocket_ports_if_none_has_tls(cluster: Cluster) -> set[str]:
+    """Return the nodes' own WebSocket ports, or nothing if any has TLS, so that a browser may be able to use it."""
+    node_paths = [path for path in cluster.client_paths.get() if path.source is PathSource.NODE]
+    if any(path.url.startswith("wss:") for path in node_paths):
+        return set()
+    return {_port_in(path.url) for path in node_paths}
+
+
+def _direct_urls_sent_over_tls(path: ClientPath, node_ports: set[str]) -> list[str]:
+    """Return the addresses with one of the ``node_ports`` that a node has advertised at a public wss:// address.
+
+    The public address itself does not count.
+    """
+    if path.greeting is None or path.is_foreign or not path.url.startswith("wss:"):
+        return []  # no node of this cluster has greeted a browser with TLS here
+    return [url for url in path.greeting.connect_urls if _port_in(url) in node_ports and f"//{url}" not in path.url]
+
+
 def _port_in(url: str) -> str:
     return url.rpartition(":")[2]
 
@@ -287,24 +337,34 @@ def _symptom(cluster: Cluster, node: Node, path: ClientPath) -> str:
     Return an empty text if nothing is wrong, or if the address may work from another network than the doctor's.
     """
     has_client_advertise = setting_of(node, "client_advertise") is not None
-    # without client_advertise, the server advertises an address on which it listens
     if isinstance(node.nats_config, Seen) and not has_client_advertise:
-        return ""  # only the network of the doctor can be in the way
-    advertises_loopback = has_client_advertise and path.host in LOOPBACK_HOSTS
-    is_outside_container = isinstance(node.pod, Missing)
-    if advertises_loopback and is_outside_container and _spans_several_hosts(cluster):
+        return ""  # the server advertises an address on which it listens, so only the doctor's network can be at fault
+    if has_client_advertise and _is_misleading_loopback(cluster, node, path.host):
         return "is the client's own machine"
     if path.is_foreign:
         return "is a server of another cluster"
-    # an advertised name must be in the certificate. For an advertised IP address, clients check the name with which
-    # they first connected
+    # An advertised host name must be in the certificate. An advertised IP address need not be, because clients then
+    # check the name with which they first connected
     if isinstance(path.certificate, Seen) and not is_address(path.host):
         return "" if path.certificate.value.is_valid_for(path.host) else "is not in its certificate"
-    reason = path.failure.reason if path.failure is not None else None
-    if reason is Reason.REFUSED and has_client_advertise:
+    return _connection_symptom(path, has_client_advertise=has_client_advertise)
+
+
+def _is_misleading_loopback(cluster: Cluster, node: Node, host: str) -> bool:
+    """Tell whether a node outside a container advertises a loopback ``host``, in a cluster of several machines."""
+    is_outside_container = isinstance(node.pod, Missing)
+    return host in LOOPBACK_HOSTS and is_outside_container and _spans_several_hosts(cluster)
+
+
+def _connection_symptom(path: ClientPath, *, has_client_advertise: bool) -> str:
+    """Describe a failed connection to an advertised address; empty unless the failure shows a wrong address."""
+    if path.failure is None:
+        return ""
+    if path.failure.reason is Reason.REFUSED and has_client_advertise:
         return "refuses connections"
-    is_other_program = reason is Reason.UNEXPECTED_RESPONSE and path.stage is Stage.GREETING
-    return "is not a NATS port" if is_other_program else ""
+    if path.failure.reason is Reason.UNEXPECTED_RESPONSE and path.stage is Stage.GREETING:
+        return "is not a NATS port"
+    return ""
 
 
 def _spans_several_hosts(cluster: Cluster) -> bool:

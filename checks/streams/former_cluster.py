@@ -116,7 +116,8 @@ def streams_by_former_name(cluster: Cluster) -> dict[str, list[StreamKey]]:
     configured_names = {node.cluster_name.value for node in cluster.nodes if isinstance(node.cluster_name, Seen)}
     if len(configured_names - {None}) != 1 or has_gateways(cluster):
         return {}
-    # a changed file has no effect before the next start
+    # A server keeps its old cluster name until it restarts, even if its file has a new one. A name that a server still
+    # runs with is therefore not a former name
     running_names = {node.greeting.value.cluster for node in cluster.nodes if isinstance(node.greeting, Seen)}
     streams_by_name: dict[str, list[StreamKey]] = {}
     for key, name in _assigned_clusters(cluster).items():

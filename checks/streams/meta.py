@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Finding,
     Gap,
     Inspect,
+    Iterable,
     Iterator,
     JetStream,
     Kind,
@@ -104,28 +105,32 @@ def meta_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterator
     leader_by_node = {node: seen.value.meta.leader for node, seen in servers.items() if seen.value.meta is not None}
     if not leader_by_node:
         return  # no server reports on the meta group
-    leaders = {leader for leader in leader_by_node.values() if leader}
-    if len(leaders) == 1:
-        # a server that has just come back learns the leader from its first heartbeat
-        leader_by_node = {
-            node: leader
-            for node, leader in leader_by_node.items()
-            if leader or not is_young(cluster, node, settling_seconds)
-        }
-        if all(leader_by_node.values()):
-            return  # all servers follow the same leader
+    if any(leader_by_node.values()):
+        yield from _judge_agreement(cluster, leader_by_node, settling_seconds)
+    elif election_gaps := tuple(electing(cluster, settling_seconds)):
+        yield from election_gaps  # a server has just started, so an election may still be under way
+    else:
+        have_all_reported = all(node.name in servers for node in cluster.nodes if node.is_up)
+        yield _no_leader_finding(cluster, leader_by_node, have_all_reported=have_all_reported)
 
-    # there are several leaders, or some servers do not see the only one
-    if leaders:
+
+def _judge_agreement(cluster: Cluster, leader_by_node: dict[str, str], settling_seconds: int) -> Iterator[Finding]:
+    """Report servers that follow different meta leaders, or that do not see the leader which the others follow.
+
+    In ``leader_by_node``, the leader is empty for a server that sees none. If there is only one leader, such a server
+    is ignored for ``settling_seconds`` after its start, because it learns the leader only from the first heartbeat.
+    """
+    leaders = set(filter(None, leader_by_node.values()))
+    if len(leaders) > 1:
         yield _disagreement_finding(cluster, leader_by_node)
         return
-    # no server sees a leader. If one has just started, an election may still be under way
-    election_gaps = tuple(electing(cluster, settling_seconds))
-    if election_gaps:
-        yield from election_gaps
-        return
-    have_all_reported = all(node.name in servers for node in cluster.nodes if node.is_up)
-    yield _no_leader_finding(cluster, leader_by_node, have_all_reported=have_all_reported)
+    leader_by_settled_node = {
+        node: leader
+        for node, leader in leader_by_node.items()
+        if leader or not is_young(cluster, node, settling_seconds)
+    }
+    if not all(leader_by_settled_node.values()):
+        yield _disagreement_finding(cluster, leader_by_settled_node)
 
 
 def _leader_evidence(leader_by_node: dict[str, str]) -> tuple[EvidenceEntry, ...]:
@@ -218,13 +223,10 @@ def _packet_loss_remedies(cluster: Cluster, name: str) -> Iterator[Remedy]:
     A tunnel that drops large packets leaves the routes open, although they carry nothing. So this applies only if the
     node has routes to all running nodes.
     """
-    node = cluster.node(name)
-    peers = [other for other in cluster.nodes if other.name != name and other.is_up]
-    if node is None or not peers:
+    peer = _peer_if_connected_to_all(cluster, name)
+    if peer is None:
         return
-    if not all(are_connected(node, peer) for peer in peers):
-        return
-    host = host_of(address_of(cluster, peers[0].name) or "")
+    host = host_of(address_of(cluster, peer) or "")
     if not host or is_loopback(host):
         return  # there is no known network path to test
     # "-M do" forbids fragmentation, so a packet above the path's MTU is lost
@@ -237,6 +239,15 @@ def _packet_loss_remedies(cluster: Cluster, name: str) -> Iterator[Remedy]:
         pings,
         follow_ups=("If only the second ping gets replies, set a lower MTU on the network interfaces of all nodes",),
     )
+
+
+def _peer_if_connected_to_all(cluster: Cluster, name: str) -> str | None:
+    """Return the first running peer of a node, but only if the node has routes to all running peers."""
+    node = cluster.node(name)
+    peers = [other for other in cluster.nodes if other.name != name and other.is_up]
+    if node is None or not peers:
+        return None
+    return peers[0].name if all(are_connected(node, peer) for peer in peers) else None
 
 
 def _never_formed_finding(cluster: Cluster, evidence: tuple[EvidenceEntry, ...]) -> Finding:
@@ -300,22 +311,35 @@ def meta_ghost_peer(cluster: Cluster) -> Iterator[Finding | Gap]:
     # with gateways, an unknown peer can belong to another cluster
     if report is None or has_gateways(cluster):
         return
-
-    peer_ids = {_peer_id_of(peer) for peer in report.meta.replicas}
-    nodes_without_name = [gap.node for gap in name_gaps if gap.node is not None]
-    # A peer ID is the hash of a server name. If a node's server name is unknown, try the name of the node. If that
-    # matches no peer, any peer that seems stale could be this node
-    if any(peer_id(node) not in peer_ids for node in nodes_without_name):
-        return
+    if _has_unidentified_node(report.meta, name_gaps):
+        return  # any peer that seems stale could be that node
 
     server_names = [seen.value for seen in names_by_node.values()]
-    # the names of the nodes count too, for those whose server name is unknown
-    ids_of_nodes = {peer_id(name) for name in server_names} | {peer_id(node.name) for node in cluster.nodes}
-    stale_peers = [
-        peer for peer in report.meta.replicas if _peer_id_of(peer) not in ids_of_nodes and _is_unreachable(peer)
-    ]
+    stale_peers = _stale_peers(cluster, report.meta, server_names)
     if stale_peers:
         yield from _stale_peer_findings(cluster, report, stale_peers, server_names, is_from_disk=not servers)
+
+
+def _has_unidentified_node(meta: MetaView, name_gaps: Iterable[Gap]) -> bool:
+    """Tell whether a node whose server name is unknown cannot be matched with any peer of the meta group.
+
+    ``name_gaps`` name those nodes. A peer ID is the hash of a server name, so the node's own name is tried instead.
+    """
+    peer_ids = {_peer_id_of(peer) for peer in meta.replicas}
+    return any(peer_id(gap.node) not in peer_ids for gap in name_gaps if gap.node is not None)
+
+
+def _stale_peers(cluster: Cluster, meta: MetaView, server_names: list[str]) -> list[Replica]:
+    """Return the unreachable peers of the meta group that have neither a known server name nor the name of a node."""
+    ids_of_nodes = {peer_id(name) for name in server_names} | {peer_id(node.name) for node in cluster.nodes}
+    return [peer for peer in meta.replicas if _peer_id_of(peer) not in ids_of_nodes and _is_unreachable(peer)]
+
+
+def _label_of(peer: Replica, server_names: list[str]) -> str:
+    """Return the name of a peer. If only its ID, the hash of the name, is known, guess a name like ``server_names``."""
+    if peer.has_name:
+        return peer.label
+    return name_of_peer(_peer_id_of(peer), server_names) or peer.label
 
 
 def _stale_peer_findings(
@@ -335,17 +359,14 @@ def _stale_peer_findings(
     # a removal can give a leaderless stream in memory a second empty replica, and these two can elect each other
     streams_at_risk = [loss.words for loss in Holdings(cluster).outvoted_streams()]
     for peer in stale_peers:
-        # a peer without a name has only an ID, the hash of its name, from which the name can often be guessed
-        label = peer.label
-        if not peer.has_name:
-            label = name_of_peer(_peer_id_of(peer), server_names) or peer.label
+        label = _label_of(peer, server_names)
         removal = remove_peer(label, _peer_id_of(peer), peer.label)
         if streams_at_risk:
             removal = replace(removal, costs=(*removal.costs, f"This can lose {listing(streams_at_risk)}"))
         if read_routes:
             remedies = read_routes
         elif has_duplicate_name:
-            remedies = (CHECK_SERVERS,)  # of two servers with one name, one needs this peer back
+            remedies = (CHECK_SERVERS,)  # one of the two servers with the same name may really be this peer
         else:
             # replacing a lost machine with `join --replace`, if that is possible, comes before the removal
             remedies = (*replace_machines(cluster), removal)

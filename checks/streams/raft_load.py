@@ -8,9 +8,13 @@ from symphony_doctor.api import (
     Finding,
     Gap,
     Iterator,
+    JetStream,
     Kind,
+    Mapping,
     RaftLog,
     Remedy,
+    Seen,
+    Server,
     Severity,
     Subject,
     check,
@@ -60,33 +64,42 @@ def raft_overloaded(
     servers = yield from require(cluster, lambda node: node.server)
     jetstreams = yield from require(cluster, lambda node: node.jetstream)
 
-    groups_by_node = {node: seen.value.ha_assets for node, seen in servers.items()}
-    overloaded = {node: groups for node, groups in groups_by_node.items() if groups > most_groups}
-    if overloaded:
-        yield _too_many_groups_finding(overloaded, most_groups)
-
-    meta_snapshots = {}
-    for node, jetstream in jetstreams.items():
-        meta = jetstream.value.meta
-        if meta is not None and meta.snapshot is not None:
-            meta_snapshots[node] = meta.snapshot
-    slow_snapshots = {
-        node: snapshot.duration
-        for node, snapshot in meta_snapshots.items()
-        if snapshot.duration > most_snapshot_seconds
-    }
-    if slow_snapshots:
-        yield _slow_snapshot_finding(slow_snapshots, most_snapshot_seconds)
-
+    if groups_by_node := _excessive_group_counts(servers, most_groups):
+        yield _too_many_groups_finding(groups_by_node, most_groups)
+    if seconds_by_node := _slow_meta_snapshots(jetstreams, most_snapshot_seconds):
+        yield _slow_snapshot_finding(seconds_by_node, most_snapshot_seconds)
     for node, server in servers.items():
-        logs = list(server.value.raft_logs or ())
-        snapshot = meta_snapshots.get(node)
-        if snapshot:
-            # the log of the meta group, which belongs to no account, is what its last snapshot does not cover
-            logs.append(RaftLog("", "_meta_", snapshot.pending_entries, snapshot.pending_bytes))
+        logs = _raft_logs(server.value, jetstreams.get(node))
         large_logs = [log for log in logs if log.stored_bytes > most_log_bytes]
         if large_logs:
             yield _large_logs_finding(cluster, node, large_logs, most_log_bytes)
+
+
+def _excessive_group_counts(servers: Mapping[str, Seen[Server]], max_groups: int) -> dict[str, int]:
+    """Return the number of Raft groups of each node that has more than ``max_groups``."""
+    return {node: seen.value.ha_assets for node, seen in servers.items() if seen.value.ha_assets > max_groups}
+
+
+def _slow_meta_snapshots(jetstreams: Mapping[str, Seen[JetStream]], max_seconds: float) -> dict[str, float]:
+    """Return the duration of the last meta snapshot of each node on which it took longer than ``max_seconds``."""
+    seconds_by_node = {}
+    for node, jetstream in jetstreams.items():
+        meta = jetstream.value.meta
+        if meta is not None and meta.snapshot is not None and meta.snapshot.duration > max_seconds:
+            seconds_by_node[node] = meta.snapshot.duration
+    return seconds_by_node
+
+
+def _raft_logs(server: Server, jetstream: Seen[JetStream] | None) -> list[RaftLog]:
+    """Return the Raft logs that a server reports: those of streams and consumers, then that of the meta group.
+
+    The log of the meta group belongs to no account. It consists of the entries that its last snapshot does not cover.
+    """
+    logs = list(server.raft_logs or ())
+    meta = jetstream.value.meta if jetstream is not None else None
+    if meta is not None and meta.snapshot is not None:
+        logs.append(RaftLog("", "_meta_", meta.snapshot.pending_entries, meta.snapshot.pending_bytes))
+    return logs
 
 
 def _too_many_groups_finding(groups_by_node: dict[str, int], max_groups: int) -> Finding:

@@ -10,11 +10,13 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Mapping,
     Missing,
     Node,
     Reason,
     Seen,
     Severity,
+    Stream,
     check,
 )
 from symphony_doctor.internal_api import (
@@ -72,7 +74,7 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
     samples = CopySamples(cluster)
     for node in cluster.nodes:
         yield from gaps_in(node.name, node.store)
-        # JS003 and JS016 judge a server that reports its replicas
+        # if the server has reported its replicas (JSZ), other checks judge them by that report instead of the files
         if node.is_down or isinstance(node.jetstream, Seen):
             continue
         yield from gaps_in(node.name, node.running)
@@ -92,38 +94,58 @@ def replica_stalled(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _replicas_behind(cluster: Cluster, samples: CopySamples, node: Node) -> dict[tuple[str, str], Copy]:
-    """Return the idle replicas of a running node that lack messages which a majority has, by account and stream.
-
-    A replica is idle if its last message is older than 10 s, after which a leader no longer counts a peer
-    (``LOST_QUORUM``). Of a replica, ``last`` is the sequence and ``last_at`` the time of that message.
-    """
+    """Return the idle replicas of a running node that lack messages which a majority has, by account and stream."""
     now = read_at(cluster, node.stream_directories)
     if not node.is_up or now - last_start(node) < _START_SECONDS:
         return {}  # it has had no time to catch up
-    # the bundles of several nodes can be of different times, and a store that was read much later is always ahead
-    comparable_nodes = {
-        peer.name for peer in cluster.nodes if read_at(cluster, peer.stream_directories) <= now + timing.LOST_QUORUM
-    }
+    comparable_nodes = _nodes_read_by(cluster, now + timing.LOST_QUORUM)
     behind = {}
     for key, replicas in samples.stored.items():
         stream = cluster.stream(*key)
         replica = replicas.get(node.name)
-        # interest streams and work queues remove acknowledged messages, so their last message proves nothing
-        if replica is None or stream is None or retention.removes_acknowledged(stream.config):
+        if replica is None or stream is None or not _can_compare_replicas(stream, len(replicas)):
             continue
-        # with more directories than replicas, the one on this node may be a leftover that gets no messages
-        has_surplus_directory = len(replicas) > stream.config.num_replicas
-        has_recent_message = now - replica.last_at < timing.LOST_QUORUM
-        if has_surplus_directory or has_recent_message:
-            continue
-        nodes_ahead = {
-            name for name, other in replicas.items() if other.last > replica.last and other.last_at > replica.last_at
-        }
-        is_majority_ahead = 2 * len(nodes_ahead & comparable_nodes) > stream.config.num_replicas
-        # a store without any message can be that of a stream whose messages have expired
-        if replica.last and is_majority_ahead:
+        if _is_idle(replica, now) and _is_behind_majority(replica, replicas, comparable_nodes, stream):
             behind[key] = replica
     return behind
+
+
+def _nodes_read_by(cluster: Cluster, latest_time: float) -> set[str]:
+    """Return the nodes whose stores were read no later than ``latest_time``.
+
+    The bundles of several nodes can be from different times, and a store that was read much later is always ahead.
+    """
+    return {node.name for node in cluster.nodes if read_at(cluster, node.stream_directories) <= latest_time}
+
+
+def _can_compare_replicas(stream: Stream, directory_count: int) -> bool:
+    """Tell whether all directories of a stream should end with the same message.
+
+    Interest streams and work queues remove acknowledged messages, so their last message proves nothing. If a stream has
+    more directories than replicas, one of them may be a leftover that gets no messages.
+    """
+    return not retention.removes_acknowledged(stream.config) and directory_count <= stream.config.num_replicas
+
+
+def _is_idle(replica: Copy, now: float) -> bool:
+    """Tell whether the last message of a replica is at least 10 s old, after which a leader no longer counts a peer.
+
+    A replica without any message does not count, because all messages of its stream may have expired.
+    """
+    return bool(replica.last) and now - replica.last_at >= timing.LOST_QUORUM
+
+
+def _is_behind_majority(
+    replica: Copy, replicas: Mapping[str, Copy], comparable_nodes: set[str], stream: Stream
+) -> bool:
+    """Tell whether a majority of a stream's ``replicas`` end with a later message, both by sequence and by time.
+
+    Only the replicas on ``comparable_nodes`` count.
+    """
+    nodes_ahead = {
+        name for name, other in replicas.items() if other.last > replica.last and other.last_at > replica.last_at
+    }
+    return 2 * len(nodes_ahead & comparable_nodes) > stream.config.num_replicas
 
 
 def _finding(node: Node, stalled: dict[tuple[str, str], Copy]) -> Finding:

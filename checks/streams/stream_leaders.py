@@ -79,15 +79,7 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     Verify: `nats stream info STREAM` shows a leader.
     """
     yield from gaps_of(cluster, Kind.JETSTREAM)
-    unanswered = _streams_without_response(cluster)
-    leaderless = []
-    for stream in cluster.streams:
-        if stream.leaders or stream.config.num_replicas <= 1:
-            continue  # it has a leader, or needs no election
-        # a stream that is known only from a disk may have a leader that nobody was asked about
-        was_asked = stream.state is not None or (stream.account, stream.name) in unanswered
-        if was_asked and not _is_being_created(cluster, stream):
-            leaderless.append(stream)
+    leaderless = _leaderless_streams(cluster)
     if not leaderless:
         return
 
@@ -98,6 +90,20 @@ def stream_leaderless(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
         return
     for stream in leaderless:
         yield _leaderless_finding(cluster, stream)
+
+
+def _leaderless_streams(cluster: Cluster) -> list[Stream]:
+    """Return the replicated streams for which the servers were asked and named no leader, except brand-new ones."""
+    unanswered = _streams_without_response(cluster)
+    leaderless = []
+    for stream in cluster.streams:
+        if stream.leaders or stream.config.num_replicas <= 1:
+            continue  # it has a leader, or needs no election
+        # a stream that is known only from a disk may have a leader that nobody was asked about
+        was_asked = stream.state is not None or (stream.account, stream.name) in unanswered
+        if was_asked and not _is_being_created(cluster, stream):
+            leaderless.append(stream)
+    return leaderless
 
 
 def _streams_without_response(cluster: Cluster) -> set[tuple[str, str]]:
