@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.assemble.addresses import RouteMap
 from symphony_doctor.assemble.node_draft import NodeDraft
-from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.cluster import ConfiguredRoute, Node
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.lookup import items_of
@@ -34,31 +34,66 @@ def foreign_answers(
     """
     all_answers = tuple(answers)
     all_files = tuple(files)
-    # a presumed node is known only from a route, which can lead to another cluster
-    given_files = [node for node in all_files if not node.is_presumed]
     # the size is 0 if the meta group is unknown
-    group_size, peer_ids = _meta_group_peers(given_files, all_answers)
+    group_size, peer_ids = _meta_group_peers(_without_presumed(all_files), all_answers)
     if len(peer_ids) < group_size:
         return {}  # any server may be one of the unknown peers
-    # a server is ours if it accepts the user, is at a given address, is named in a given nats.config, or has a replica
-    accepting_ids = {answered.server_id for answered in all_answers if _accepts_user(answered)}
-    own_ids = accepting_ids | _ids_at_given_addresses(all_files, all_answers)
-    own_names = {node.server_name for node in given_files} | _servers_with_replicas(listings)
+    outsiders = _outsiders(all_files, all_answers, listings, peer_ids)
+    if not group_size and _may_be_most_of_cluster(outsiders, all_answers):
+        return {}
+    if _accepting_ids(all_answers):
+        return _refusing_among(outsiders)
+    is_group_complete = group_size > 1 and _have_all_answered(peer_ids, all_answers)
+    return outsiders if is_group_complete and len(outsiders) > 1 else {}
+
+
+def _without_presumed(files: Iterable[NodeFiles]) -> list[NodeFiles]:
+    """Leave out the nodes that are known only from a route, because a route can lead to another cluster."""
+    return [node for node in files if not node.is_presumed]
+
+
+def _accepting_ids(answers: Iterable[ServerAnswers]) -> set[str | None]:
+    return {answered.server_id for answered in answers if _accepts_user(answered)}
+
+
+def _refusing_among(servers: Mapping[str, ServerAnswers]) -> dict[str, ServerAnswers]:
+    return {server_id: answered for server_id, answered in servers.items() if answered.refusal is not None}
+
+
+def _have_all_answered(peer_ids: frozenset[str], answers: Iterable[ServerAnswers]) -> bool:
+    return peer_ids <= {peer_id(answered.server_name or "") for answered in answers}
+
+
+def _outsiders(
+    files: tuple[NodeFiles, ...],
+    answers: tuple[ServerAnswers, ...],
+    listings: Iterable[StreamListing],
+    peer_ids: frozenset[str],
+) -> dict[str, ServerAnswers]:
+    """Return the servers that nothing ties to this cluster, by server ID.
+
+    A server is tied to it if it accepts the user, is at a given address, is named in a given nats.config, has a replica
+    of a listed stream, or is among the ``peer_ids`` of the meta group.
+    """
+    own_ids = _accepting_ids(answers) | _ids_at_given_addresses(files, answers)
+    own_names = {node.server_name for node in _without_presumed(files)} | _servers_with_replicas(listings)
     outsiders = {}
     # refusals come last, so that they replace the other answers of the same server
-    for answered in sorted(all_answers, key=lambda answered: answered.refusal is not None):
+    for answered in sorted(answers, key=lambda answered: answered.refusal is not None):
         is_own = answered.server_id in own_ids or answered.server_name in own_names
         if answered.server_id is not None and not is_own and peer_id(answered.server_name or "") not in peer_ids:
             outsiders[answered.server_id] = answered
+    return outsiders
 
-    has_system_access = any(isinstance(answered.server, Seen) for answered in all_answers)
-    if not group_size and not has_system_access and len(outsiders) >= len(accepting_ids):
-        return {}  # the peers are unknown, and these servers may be most of them
-    if accepting_ids:
-        return {server_id: answered for server_id, answered in outsiders.items() if answered.refusal is not None}
-    answering_peer_ids = {peer_id(answered.server_name or "") for answered in all_answers}
-    is_group_complete = group_size > 1 and peer_ids <= answering_peer_ids
-    return outsiders if is_group_complete and len(outsiders) > 1 else {}
+
+def _may_be_most_of_cluster(outsiders: Mapping[str, ServerAnswers], answers: tuple[ServerAnswers, ...]) -> bool:
+    """Tell whether the servers that seem to be ``outsiders`` may instead be most of a cluster with unknown peers.
+
+    That is so if no server has answered through the system account, and the servers that accept the user do not
+    outnumber the outsiders.
+    """
+    has_system_access = any(isinstance(answered.server, Seen) for answered in answers)
+    return not has_system_access and len(outsiders) >= len(_accepting_ids(answers))
 
 
 def _accepts_user(answered: ServerAnswers) -> bool:
@@ -157,27 +192,35 @@ def foreign_servers(nodes: Iterable[Node], foreign: Mapping[str, ServerAnswers])
 def without_foreign_routes(node: Node, foreign: Mapping[str, ServerAnswers]) -> Node:
     """Remove a node's open routes to foreign servers, and mark the configured routes that lead to such servers.
 
-    A foreign server belongs to another cluster; ``foreign`` has them by server id. The probe of a configured route is
-    the greeting that the doctor received at its address.
+    A foreign server belongs to another cluster; ``foreign`` has them by server id.
     """
     if not foreign:
         return node
     if isinstance(node.configured_routes, Seen):
         routes = node.configured_routes.value
-        foreign_routes = [
-            route for route in routes if isinstance(route.probe, Seen) and route.probe.value.server_id in foreign
-        ]
-        if not foreign_routes and _has_configured_foreign_route(node, foreign):
-            # The server reports such a route, but no greeting shows which configured one it is. If exactly one leads to
-            # no node of this cluster, it must be that one
-            routes_to_no_node = [route for route in routes if not route.targets]
-            foreign_routes = routes_to_no_node if len(routes_to_no_node) == 1 else []
+        foreign_routes = _routes_to_foreign_servers(node, routes, foreign)
         marked_routes = tuple(replace(route, is_foreign=True) if route in foreign_routes else route for route in routes)
         node = replace(node, configured_routes=replace(node.configured_routes, value=marked_routes))
     if isinstance(node.routes, Seen):
         routes_in_cluster = tuple(route for route in node.routes.value if route.remote_id not in foreign)
         node = replace(node, routes=replace(node.routes, value=routes_in_cluster))
     return node
+
+
+def _routes_to_foreign_servers(
+    node: Node, routes: tuple[ConfiguredRoute, ...], foreign: Mapping[str, ServerAnswers]
+) -> list[ConfiguredRoute]:
+    """Return those of a node's configured ``routes`` that lead to a server of another cluster.
+
+    The probe of a route, which is the greeting that the doctor received at its address, names the server there. The
+    node's server may also report that it has dialled a foreign server, while no probe shows at which address. If
+    exactly one route leads to no node of this cluster, it must then be that one.
+    """
+    by_probe = [route for route in routes if isinstance(route.probe, Seen) and route.probe.value.server_id in foreign]
+    if by_probe or not _has_configured_foreign_route(node, foreign):
+        return by_probe
+    routes_to_no_node = [route for route in routes if not route.targets]
+    return routes_to_no_node if len(routes_to_no_node) == 1 else []
 
 
 def _is_routed(node: Node, server_id: str, foreign: ServerAnswers) -> bool:

@@ -25,7 +25,7 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import chain
 from pathlib import PurePath
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -36,12 +36,14 @@ from symphony_doctor.assemble.scope import Scope
 from symphony_doctor.formats.nats.addresses import route_address
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.evidence import NOT_ASKED, Missing, Reason, Seen
 from symphony_doctor.model.listeners import LOOPBACK_HOSTS
 from symphony_doctor.model.lookup import by_key, items_of, meta_view, runs_on_its_host
 from symphony_doctor.model.names import format_address, is_address
 from symphony_doctor.model.raft import name_of_peer, peer_id
+from symphony_doctor.model.server import Server
 from symphony_doctor.model.stateful_sets import shared_stateful_set
 from symphony_doctor.sources.observation import SYSTEM_ANSWERS, NodeFiles, ServerAnswers, UiAnswers
 
@@ -66,16 +68,25 @@ def find_members(
     the routes of their peers. ``foreign`` are the IDs of servers of another cluster.
     """
     members = drafts_from_files(files, scope)
-    # first one node per directory. Each server that answered then joins the node that it matches
-    configured_servers = {(member.directory, member.server_name) for member in members if member.directory is not None}
+    _assign_answers(members, answers, scope)
+    # A node is named after its server. If that name is shared or missing, the node is named after its host, or else
+    # after the only peer of the meta group that has no node
+    _name_by_servers(members)
+    _name_by_hosts(members)
+    _name_blank_container(members)
+    # last, add the servers that only the routes of the others show
+    _add_routed_servers(members, unreachable, foreign, scope)
+    return members
 
-    def matches_its_directory(answered: ServerAnswers) -> bool:
-        return (answered.directory, answered.server_name) in configured_servers
 
+def _assign_answers(members: list[NodeDraft], answers: Iterable[ServerAnswers], scope: Scope) -> None:
+    """Add the result from each client address to the node that it belongs to, changing ``members`` in place.
+
+    The servers that match a node directly come first, then the remaining servers, then the addresses that failed.
+    """
     failed_attempts: list[ServerAnswers] = []
     unmatched_servers: list[_NamedAnswers] = []
-    # of two servers with one name, the one that was reached through the directory with that name comes first
-    for answered in sorted(answers, key=lambda answered: not matches_its_directory(answered)):
+    for answered in _configured_servers_first(members, answers):
         if answered.server_name is None:
             failed_attempts.append(answered)
         elif not _assign_to_known_node(members, answered, answered.server_name):
@@ -85,14 +96,15 @@ def find_members(
     _assign_unmatched_servers(members, unmatched_servers, silent_directories, scope)
     for attempt in failed_attempts:
         _assign_failed_attempt(members, attempt)
-    # improve the names: a server's own name, else the host if that name is shared or missing, else that of the only
-    # peer without a node
-    _name_by_servers(members)
-    _name_by_hosts(members)
-    _name_blank_container(members)
-    # last, add the servers that only the routes of the others show
-    _add_routed_servers(members, unreachable, foreign, scope)
-    return members
+
+
+def _configured_servers_first(members: list[NodeDraft], answers: Iterable[ServerAnswers]) -> list[ServerAnswers]:
+    """Sort first the servers that have the name which is configured in the directory through which they were reached.
+
+    If two servers have the same name, the node with that name thus gets the right one.
+    """
+    configured = {(member.directory, member.server_name) for member in members if member.directory is not None}
+    return sorted(answers, key=lambda answered: (answered.directory, answered.server_name) not in configured)
 
 
 def _name_by_servers(members: list[NodeDraft]) -> None:
@@ -114,19 +126,29 @@ def _name_by_hosts(members: list[NodeDraft]) -> None:
     Otherwise a remedy could send the operator to the wrong node. The names stay if the hosts are not unique either.
     """
     _, peer_ids = stored_peers(member.node for member in members)
-    indexes_by_name = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
-    groups_with_one_name = [indexes for indexes in indexes_by_name.values() if len(indexes) > 1]
-    nameless_nodes = [[index] for index, member in enumerate(members) if _is_nameless(member)]
-    # each group is renamed as a whole or not at all; a nameless node is a group of its own
-    for indexes in (*groups_with_one_name, *nameless_nodes):
+    # each group is renamed as a whole or not at all
+    for indexes in _groups_without_unique_name(members):
         hosts = {index: _host_of(members[index]) for index in indexes}
         # the host name loses its domain if the meta group has a peer with that short name
         new_names = {index: _peer_name_of_host(host, peer_ids) for index, host in hosts.items() if host}
-        other_names = {member.node.name for index, member in enumerate(members) if index not in new_names}
-        are_unique = len(set(new_names.values())) == len(new_names) and other_names.isdisjoint(new_names.values())
-        if are_unique:
-            for index, name in new_names.items():
-                members[index] = replace(members[index], node=replace(members[index].node, name=name))
+        _rename_if_unique(members, new_names)
+
+
+def _groups_without_unique_name(members: list[NodeDraft]) -> list[list[int]]:
+    """Return the positions of the nodes that share a server name, in groups, and then each nameless node by itself."""
+    indexes_by_name = by_key((member.server_name, index) for index, member in enumerate(members) if member.server_name)
+    groups_with_one_name = [indexes for indexes in indexes_by_name.values() if len(indexes) > 1]
+    nameless_nodes = [[index] for index, member in enumerate(members) if _is_nameless(member)]
+    return [*groups_with_one_name, *nameless_nodes]
+
+
+def _rename_if_unique(members: list[NodeDraft], new_names: dict[int, str]) -> None:
+    """Give the nodes at some positions new names, unless two nodes would then have the same name."""
+    other_names = {member.node.name for index, member in enumerate(members) if index not in new_names}
+    are_distinct = len(set(new_names.values())) == len(new_names)
+    if are_distinct and other_names.isdisjoint(new_names.values()):
+        for index, name in new_names.items():
+            members[index] = replace(members[index], node=replace(members[index].node, name=name))
 
 
 def _name_blank_container(members: list[NodeDraft]) -> None:
@@ -139,16 +161,30 @@ def _name_blank_container(members: list[NodeDraft]) -> None:
         return
     index = unnamed_indexes[0]
     blank = members[index]
-    # a node that has got a better name than that of its directory keeps it
-    is_named_by_directory = blank.node.name == PurePath(blank.directory or "").name
-    if not (is_in_container(blank.node) and is_named_by_directory and isinstance(blank.node.nats_config, Missing)):
-        return
-    # the peers as the servers report them, else as guessed from the peer IDs on a disk
-    peer_names = _meta_peer_names(members) or _stored_peer_names(members, addresses=())
-    unaccounted_peers = peer_names - {member.server_name for member in members}
-    # the name must not be that of another node already
+    if _is_blank_container(blank) and (name := _only_peer_without_node(members)) is not None:
+        members[index] = replace(blank, node=replace(blank.node, name=name))
+
+
+def _is_blank_container(member: NodeDraft) -> bool:
+    """Tell whether a node is a container without nats.config, and has no better name than that of its directory."""
+    is_named_by_directory = member.node.name == PurePath(member.directory or "").name
+    return is_in_container(member.node) and is_named_by_directory and isinstance(member.node.nats_config, Missing)
+
+
+def _only_peer_without_node(members: list[NodeDraft]) -> str | None:
+    """Return the one peer of the meta group whose name no server has; ``None`` if there is not exactly one.
+
+    Also return ``None`` if a node already goes by that name.
+    """
+    unaccounted_peers = _peer_names(members, addresses=()) - {member.server_name for member in members}
     if len(unaccounted_peers) == 1 and unaccounted_peers.isdisjoint(member.node.name for member in members):
-        members[index] = replace(blank, node=replace(blank.node, name=unaccounted_peers.pop()))
+        return unaccounted_peers.pop()
+    return None
+
+
+def _peer_names(members: list[NodeDraft], addresses: Iterable[str]) -> set[str]:
+    """Return the meta group's peers as the servers report them, or else as guessed from a disk and ``addresses``."""
+    return _meta_peer_names(members) or _stored_peer_names(members, addresses)
 
 
 def _is_nameless(member: NodeDraft) -> bool:
@@ -213,26 +249,41 @@ def _names_at_silent_addresses(members: list[NodeDraft], routes: RouteMap) -> tu
     If the meta group has as many unaccounted peers as there are such nodes, they get the names of the peers, and the
     sources are "routes" and "nats". Otherwise they are named after their addresses, and only "routes" shows them.
     """
-    # a node whose own address is unknown is at one of these addresses, and may have the name of such a peer
     unplaced_members = [member for member in members if is_unplaced(member, routes)]
     silent_addresses = [address for address, name in routes.expected if name is None]
-    accounted_names = {
-        *(member.server_name for member in members),
-        *(member.node.name for member in unplaced_members),
-        *(name for _, name in routes.expected),
-    }
-    # the peers as the servers report them, else as guessed from the peer IDs on a disk
-    peer_names = _meta_peer_names(members) or _stored_peer_names(members, silent_addresses)
-    unaccounted_peers = sorted(peer_names - accounted_names)
-    # with every peer present, such an address is usually a former one or a load balancer, and not a node
-    if not unaccounted_peers and (_do_all_peers_answer(members) or _are_all_stored_peers_present(members, routes)):
-        silent_addresses = [address for address in silent_addresses if _may_be_unstarted_node(address, members, routes)]
-    # each node whose own address is unknown accounts for one of the addresses
+    accounted_names = _accounted_names(members, unplaced_members, routes)
+    unaccounted_peers = sorted(_peer_names(members, silent_addresses) - accounted_names)
+    if not unaccounted_peers:
+        silent_addresses = _addresses_that_may_be_nodes(silent_addresses, members, routes)
+    # each known node whose own route address is unknown must be at one of these addresses
     further_addresses = silent_addresses[len(unplaced_members) :]
     if len(unaccounted_peers) == len(further_addresses):
         # it is not known which peer is at which address
         return unaccounted_peers, ("routes", "nats")
     return [_name_at(address, routes, members) for address in further_addresses], ("routes",)
+
+
+def _accounted_names(members: list[NodeDraft], unplaced_members: list[NodeDraft], routes: RouteMap) -> set[str | None]:
+    """Return the peer names that belong to a known node, or to a server that has answered at a route address.
+
+    For the ``unplaced_members``, whose own route address is unknown, the name of the node counts too.
+    """
+    return {
+        *(member.server_name for member in members),
+        *(member.node.name for member in unplaced_members),
+        *(name for _, name in routes.expected),
+    }
+
+
+def _addresses_that_may_be_nodes(silent_addresses: list[str], members: list[NodeDraft], routes: RouteMap) -> list[str]:
+    """Return the route addresses without a response at which there may be a further node.
+
+    If every peer of the meta group is present, such an address is usually a former one or a load balancer. It then
+    counts only if it may belong to a node that has not started yet.
+    """
+    if _do_all_peers_answer(members) or _are_all_stored_peers_present(members, routes):
+        return [address for address in silent_addresses if _may_be_unstarted_node(address, members, routes)]
+    return silent_addresses
 
 
 def _may_be_unstarted_node(address: str, members: list[NodeDraft], routes: RouteMap) -> bool:
@@ -283,18 +334,24 @@ def _do_all_peers_answer(members: Iterable[NodeDraft]) -> bool:
 def _stored_peer_names(members: list[NodeDraft], addresses: Iterable[str]) -> set[str]:
     """Return the names of the meta group's peers according to a disk, as far as they can be guessed.
 
-    The disk has only IDs, which are hashes of the names. So the hosts of ``addresses``, the known server names, and
-    names like these are tried.
+    The disk has only IDs, which are hashes of the names. So likely names are hashed and compared with each ID. If none
+    matches, ``name_of_peer`` tries names that resemble them.
     """
-    guesses: list[str] = []
-    for address in addresses:
-        host, _ = split(address)
-        guesses += (host, _first_label(address))
-    guesses += (member.server_name for member in members if member.server_name)
+    guesses = _likely_server_names(members, addresses)
     guess_by_id = {peer_id(name): name for name in guesses}
     _, peer_ids = stored_peers(member.node for member in members)
     names = (guess_by_id.get(peer) or name_of_peer(peer, guesses) for peer in peer_ids)
     return {name for name in names if name}
+
+
+def _likely_server_names(members: list[NodeDraft], addresses: Iterable[str]) -> list[str]:
+    """Return the hosts of ``addresses``, with and without their domain, and then the known server names."""
+    names: list[str] = []
+    for address in addresses:
+        host, _ = split(address)
+        names += (host, _first_label(address))
+    names += (member.server_name for member in members if member.server_name)
+    return names
 
 
 def _are_all_stored_peers_present(members: list[NodeDraft], routes: RouteMap) -> bool:
@@ -375,14 +432,19 @@ def _with_silent_addresses(members: list[NodeDraft], answers: Iterable[ServerAns
         members[index] = replace(members[index], node=_with_answers(members[index].node, attempts[0]))
     elif attempts and indexes_without_address:
         # it is unknown which address is whose, so each node gets all the failures as its reason
-        reasons = "; ".join(attempt.greeting.why for attempt in attempts if isinstance(attempt.greeting, Missing))
-        no_greeting = Missing.of(Reason.NO_CONNECTION, detail=f"none of the given addresses responds: {reasons}")
+        no_greeting = _combined_failure(attempts)
         for index in indexes_without_address:
             members[index] = replace(members[index], node=replace(members[index].node, greeting=no_greeting))
     elif not scope.credentials:
         further_nodes = (_with_answers(empty_draft(attempt.address, ("nats",), scope), attempt) for attempt in attempts)
         return [*members, *(NodeDraft(node, None) for node in further_nodes)]
     return members
+
+
+def _combined_failure(attempts: list[ServerAnswers]) -> Missing:
+    """Return one reason for a missing greeting that lists why each of the ``attempts`` to connect has failed."""
+    reasons = "; ".join(attempt.greeting.why for attempt in attempts if isinstance(attempt.greeting, Missing))
+    return Missing.of(Reason.NO_CONNECTION, detail=f"none of the given addresses responds: {reasons}")
 
 
 def unreachable_addresses(members: Iterable[NodeDraft], answers: Iterable[ServerAnswers]) -> tuple[str, ...]:
@@ -414,19 +476,26 @@ def _indexes_of_matching_nodes(members: list[NodeDraft], answered: ServerAnswers
     same_server = [index for index, member in enumerate(members) if member.server_id == answered.server_id]
     if same_server:
         return same_server
-    without_server = {index: member for index, member in enumerate(members) if member.server_id is None}
-    same_name = [index for index, member in without_server.items() if member.server_name == name]
-    same_directory = []
-    if answered.directory is not None:
-        same_directory = [index for index, member in without_server.items() if member.directory == answered.directory]
-    same_name_and_directory = [index for index in same_name if index in same_directory]
-    if same_name_and_directory:
+    same_name = _unassigned_with_name(members, name)
+    if same_name_and_directory := _in_directory(members, same_name, answered.directory):
         return same_name_and_directory
     if len(same_name) == 1:
         return same_name
     # a node without a server name can only be recognised by the address in its directory
-    nameless_in_directory = [index for index in same_directory if members[index].server_name is None]
-    return nameless_in_directory or same_name
+    nameless = _unassigned_with_name(members, None)
+    return _in_directory(members, nameless, answered.directory) or same_name
+
+
+def _unassigned_with_name(members: list[NodeDraft], name: str | None) -> list[int]:
+    """Return the positions of the nodes that have no server yet, and whose configured server name is ``name``."""
+    return [index for index, member in enumerate(members) if member.server_id is None and member.server_name == name]
+
+
+def _in_directory(members: list[NodeDraft], indexes: list[int], directory: str | None) -> list[int]:
+    """Return those ``indexes`` whose node has ``directory``; none if there is no directory to compare with."""
+    if directory is None:
+        return []
+    return [index for index in indexes if members[index].directory == directory]
 
 
 def _assign_unmatched_servers(
@@ -534,16 +603,23 @@ def _has_settings_of(member: NodeDraft, answered: ServerAnswers) -> bool:
         return False
     config = member.node.nats_config.value
     server = answered.server.value
-    block = config.cluster
-    if block is None or config.lacking("cluster.routes") is not None:
+    if config.cluster is None or config.lacking("cluster.routes") is not None:
         return False  # without known routes, the file does not identify a server
-    configured_routes = {(route.host, route.port) for route in block.routes}
+    configured_routes = {(route.host, route.port) for route in config.cluster.routes}
     running_routes = {route_address(url) for url in server.cluster_routes}
-    # a port that only one side has does not contradict
-    route_port_fits = block.listen is None or block.listen.port == server.cluster_port
+    return configured_routes == running_routes and not _do_ports_differ(config, server)
+
+
+def _do_ports_differ(config: NatsConfig, server: Server) -> bool:
+    """Tell whether a server uses another route port or WebSocket port than a nats.config sets.
+
+    A port that the file does not set is not compared, and neither is a WebSocket port that the server does not report.
+    """
+    route_listen = config.cluster.listen if config.cluster is not None else None
+    if route_listen is not None and route_listen.port != server.cluster_port:
+        return True
     websocket = server.listener(Port.WEBSOCKET)
-    websocket_port_fits = config.websocket is None or websocket is None or config.websocket.port == websocket.number
-    return configured_routes == running_routes and route_port_fits and websocket_port_fits
+    return config.websocket is not None and websocket is not None and config.websocket.port != websocket.number
 
 
 def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple[str, ...]]:
@@ -552,11 +628,7 @@ def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple
     If the server_name in a nats.config cannot be resolved, its directory and its server can appear as two nodes. Such a
     directory is certainly a duplicate only if all peers of the meta group have answered: it must belong to one of them.
     """
-    duplicates = []
-    for member in members:
-        has_parsed_config = isinstance(member.node.nats_config, Seen)
-        if _is_unidentified_directory(member) and member.node.client_url is None and has_parsed_config:
-            duplicates.append(member)
+    duplicates = [member for member in members if _may_be_duplicate(member)]
     if not duplicates or not _do_all_peers_answer(members):
         return members, ()
     messages = tuple(
@@ -566,23 +638,36 @@ def without_duplicates(members: list[NodeDraft]) -> tuple[list[NodeDraft], tuple
     return [member for member in members if member not in duplicates], messages
 
 
+def _may_be_duplicate(member: NodeDraft) -> bool:
+    """Tell whether a directory has a readable nats.config, but was matched with neither a server nor an address."""
+    has_parsed_config = isinstance(member.node.nats_config, Seen)
+    return _is_unidentified_directory(member) and member.node.client_url is None and has_parsed_config
+
+
 def _is_renamed(member: NodeDraft, answered: ServerAnswers) -> bool:
     """Tell whether the server at a directory's address is its own, although nats.config has another server name.
 
     That is the case if the server uses the directory's store. If the server does not report its store, it is enough
-    that the node's process runs, or that the node has a host of its own and is not known to be stopped.
+    that no other server can be listening at that address.
     """
     answered_for_directory = member.directory is not None and member.directory == answered.directory
     if member.server_id is not None or not answered_for_directory:
         return False
     if isinstance(answered.jetstream, Missing):
-        instance = member.node.instance
-        is_stopped = isinstance(instance, Seen) and instance.value.is_running is False
-        # no other server can have this port: the node's process would have ended, and a host of its own has no second
-        # node
-        return runs_on_its_host(member.node) or (bool(member.host) and not is_stopped)
+        return _must_own_its_port(member)
     store = member.node.store
     return isinstance(store, Seen) and _is_path_of(answered.jetstream.value.store_dir, store.value.path)
+
+
+def _must_own_its_port(member: NodeDraft) -> bool:
+    """Tell whether the server on a node's client port can only be that of the node.
+
+    If the node's process runs, it has the port: it would have exited if another server had taken it. A node on a host
+    of its own has no second server next to it, so there it is enough that the node is not known to be stopped.
+    """
+    instance = member.node.instance
+    is_stopped = isinstance(instance, Seen) and instance.value.is_running is False
+    return runs_on_its_host(member.node) or (bool(member.host) and not is_stopped)
 
 
 def _is_path_of(used: str, path: str) -> bool:
@@ -619,18 +704,12 @@ def _assign_failed_attempt(members: list[NodeDraft], attempt: ServerAnswers) -> 
 
 def _with_answers(node: Node, answered: ServerAnswers) -> Node:
     """Return a node with the answers of its server. What another address of that server has given already is kept."""
-    changes = {}
-    # these fields have the same names in the answers and in the node
-    for kind in ("greeting", *SYSTEM_ANSWERS, "ping"):
-        answer = getattr(answered, kind)
-        if answer != NOT_ASKED and not isinstance(getattr(node, kind), Seen):
-            changes[kind] = answer
+    changes = _answers_that_node_lacks(node, answered)
     lacks_reported_routes = isinstance(node.routes, Missing) or node.routes.is_inferred
     if isinstance(answered.routes, Seen) and lacks_reported_routes:
-        # A node without reported routes takes these. With a ping, they are only inferred from its responses, which show
-        # that a route exists and no details
+        # routes that come with a ping are only inferred from its responses, which show no details of a route
         changes["routes"] = replace(answered.routes, is_inferred=isinstance(answered.ping, Seen))
-    # the certificates of all addresses add up. Each has its own place, so the collection has none
+    # the certificates from all addresses are collected. Each records where it was seen, so the whole has no such place
     changes["certificates"] = Seen((*items_of(node.certificates), *answered.certificates), "")
     # the sources that show that this node exists; "nats" stands for a server that has responded
     known_from = node.known_from
@@ -640,37 +719,54 @@ def _with_answers(node: Node, answered: ServerAnswers) -> Node:
     return replace(node, known_from=known_from, client_url=client_url, **changes)
 
 
+def _answers_that_node_lacks(node: Node, answered: ServerAnswers) -> dict[str, Any]:
+    """Return the results of the requests to a server for which its node has no value yet, by the name of the field."""
+    answers = {}
+    # these fields have the same names in the answers and in the node
+    for field in ("greeting", *SYSTEM_ANSWERS, "ping"):
+        answer = getattr(answered, field)
+        if answer != NOT_ASKED and not isinstance(getattr(node, field), Seen):
+            answers[field] = answer
+    return answers
+
+
 def _add_routed_servers(
     members: list[NodeDraft], unreachable: frozenset[str], foreign: frozenset[str], scope: Scope
 ) -> None:
     """Append to ``members`` the servers that have not answered, but to which another server has a route.
 
-    A host that is gone stays in the routes for minutes, and its directory cannot be read. So if there are enough
-    unread directories, the ``unreachable`` servers are taken to be theirs, and are not added a second time.
+    ``unreachable`` are the names of servers that did not answer through such a route. ``foreign`` are the IDs of the
+    servers of another cluster, which are never added.
     """
     accounted_names = {member.server_name for member in members}
-    # a foreign server belongs to another cluster, and is never added
     accounted_ids = {*foreign, *(member.server_id for member in members)}
-    unread_members = [
-        member for member in members if member.directory and not member.server_name and not member.server_id
-    ]
-    lost_servers = unreachable - accounted_names
-    if len(lost_servers) <= len(unread_members):
-        accounted_names |= lost_servers
-    # one lost server and one unread directory must be a pair, so give that node the server's name
-    if len(lost_servers) == len(unread_members) == 1:
-        # findings about replicas name the server, and the operator can have given its directory another name
-        (server_name,) = lost_servers
-        (unread_member,) = unread_members
-        node = replace(unread_member.node, server_name=Seen(server_name, "ROUTEZ"))
-        members[members.index(unread_member)] = replace(unread_member, node=node)
-    # every other server at the end of a route is a further node
+    accounted_names |= _match_with_unread_directories(members, unreachable - accounted_names)
     for member in list(members):
         for route in items_of(member.node.routes):
             is_accounted_for = route.remote_name in accounted_names or route.remote_id in accounted_ids
             if route.remote_name and not is_accounted_for:
                 accounted_names.add(route.remote_name)
                 members.append(_expected_node(route.remote_name, ("nats",), scope))
+
+
+def _match_with_unread_directories(members: list[NodeDraft], lost_servers: frozenset[str]) -> frozenset[str]:
+    """Return the names of the ``lost_servers`` if they can all belong to directories that were not read; else none.
+
+    A host that is gone stays in the routes for minutes, and its directory cannot be read. It must not count as two
+    nodes. With exactly one lost server and one unread directory, that node in ``members`` gets the server's name.
+    """
+    unread_members = [
+        member for member in members if member.directory and not member.server_name and not member.server_id
+    ]
+    if len(lost_servers) > len(unread_members):
+        return frozenset()
+    if len(lost_servers) == len(unread_members) == 1:
+        # findings about replicas name the server, and the operator can have given its directory another name
+        (server_name,) = lost_servers
+        (unread_member,) = unread_members
+        node = replace(unread_member.node, server_name=Seen(server_name, "ROUTEZ"))
+        members[members.index(unread_member)] = replace(unread_member, node=node)
+    return lost_servers
 
 
 def _expected_node(name: str, known_from: tuple[str, ...], scope: Scope) -> NodeDraft:

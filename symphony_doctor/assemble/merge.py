@@ -33,6 +33,7 @@ from symphony_doctor.assemble.server_state import fading_servers, server_state_o
 from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.certificate import Certificate
 from symphony_doctor.model.cluster import ConfiguredRoute, Node
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.effective import option_for
 from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason, Seen
 from symphony_doctor.model.identity import Flaw, OperatorIdentity, Preloaded, Token
@@ -64,9 +65,8 @@ def merge_nodes(
     nodes = [member.node for member in all_members]
     server_names = {member.node.name: member.server_name for member in all_members}
     nodes_by_address = _nodes_by_address(all_members, routes)
-    open_routes = chain.from_iterable(node.routes.value for node in nodes if isinstance(node.routes, Seen))
-    # the servers to which another has a route. A route to a lost host lingers, so those are not counted as working
-    routed_servers = {route.remote_name for route in open_routes}
+    routed_servers = _servers_at_end_of_routes(nodes)
+    # a route to a lost host stays open for a while, so an open route alone does not show that its server works
     servers_with_working_route = routed_servers.difference(unreachable, fading_servers(nodes))
     are_routes_unknown = not any(isinstance(node.routes, Seen) for node in nodes)
     does_any_server_answer = _does_any_server_answer(nodes, probes.values())
@@ -74,10 +74,7 @@ def merge_nodes(
     node_data = NodeData(nodes, listings)
     merged_nodes = []
     for node in nodes:
-        # only an address that is certainly this node's says something about it
-        addresses = [
-            address for address, names in nodes_by_address.items() if names == (node.name,) and address in probes
-        ]
+        addresses = _probed_addresses_of(node, nodes_by_address, probes)
         route_probes = [probes[address] for address in addresses]
         # whether the server is up. One that still loads its streams is not up yet, whatever else is known
         running = still_loading(node) or server_state_of(
@@ -101,6 +98,19 @@ def merge_nodes(
     return tuple(sorted(merged_nodes, key=lambda node: node.name))
 
 
+def _servers_at_end_of_routes(nodes: list[Node]) -> set[str]:
+    """Return the names of the servers to which some node reports an open route."""
+    open_routes = chain.from_iterable(node.routes.value for node in nodes if isinstance(node.routes, Seen))
+    return {route.remote_name for route in open_routes}
+
+
+def _probed_addresses_of(
+    node: Node, nodes_by_address: Mapping[str, tuple[str, ...]], probed: Collection[str]
+) -> list[str]:
+    """Return the ``probed`` route addresses that can only be this node's. Any other address proves nothing about it."""
+    return [address for address, names in nodes_by_address.items() if names == (node.name,) and address in probed]
+
+
 def _does_any_server_answer(nodes: list[Node], route_probes: Iterable[Evidence[RouteGreeting]]) -> bool:
     if any(isinstance(node.greeting, Seen) or isinstance(node.server, Seen) for node in nodes):
         return True
@@ -110,28 +120,35 @@ def _does_any_server_answer(nodes: list[Node], route_probes: Iterable[Evidence[R
 def _nodes_by_address(members: list[NodeDraft], routes: RouteMap) -> dict[str, tuple[str, ...]]:
     """Return the names of the nodes that may be at each route address.
 
-    At an address where a node is expected but has not answered, that is the node named like the address or its host.
-    Without one, it may be any node whose own address is unknown.
+    ``routes`` has three kinds of address. Its ``targets`` belong to one certain node, and its ``shared`` addresses to
+    one of several. At the ``expected`` addresses there is a further node, whose server may have answered with its name.
     """
     nodes_by_address: dict[str, tuple[str, ...]] = {address: (name,) for address, name in routes.targets.items()}
-    # ``targets`` had the addresses with one certain node, and ``shared`` has the ambiguous ones
     nodes_by_address |= routes.shared
-    # ``expected`` has the addresses of further nodes, each with the server name that answered there, or None
-    answering_names = {name for _, name in routes.expected if name is not None}
-    unplaced_names = tuple(
-        member.node.name
-        for member in members
-        if member.node.name not in answering_names and is_unplaced(member, routes)
-    )
+    unplaced_names = _nodes_without_route_address(members, routes)
     for address, answering_name in routes.expected:
         if answering_name is not None:
             nodes_by_address[address] = (answering_name,)
         else:
-            host, _ = split(address)
-            short_host, _, _ = host.partition(".")
-            named_like_address = tuple(name for name in unplaced_names if name in {address, host, short_host})
-            nodes_by_address[address] = named_like_address or unplaced_names
+            nodes_by_address[address] = _named_like(address, unplaced_names) or unplaced_names
     return nodes_by_address
+
+
+def _nodes_without_route_address(members: list[NodeDraft], routes: RouteMap) -> tuple[str, ...]:
+    """Return the nodes whose own route address is unknown, and whose name no server at a route address has sent."""
+    answering_names = {name for _, name in routes.expected if name is not None}
+    return tuple(
+        member.node.name
+        for member in members
+        if member.node.name not in answering_names and is_unplaced(member, routes)
+    )
+
+
+def _named_like(address: str, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return those ``names`` that equal an address, its host, or its host without the domain."""
+    host, _ = split(address)
+    short_host, _, _ = host.partition(".")
+    return tuple(name for name in names if name in {address, host, short_host})
 
 
 def _with_merged_evidence(
@@ -214,41 +231,48 @@ def _version(node: Node) -> Evidence[str]:
 
 
 def _operator(node: Node) -> Evidence[OperatorIdentity]:
-    """Return the operators that a node trusts: those of its running server, else the valid JWTs in nats.config.
-
-    If the file has only invalid JWTs, the reason quotes the flaw of the first.
-    """
+    """Return the operators that a node trusts: those of its running server, else the valid JWTs in nats.config."""
     if isinstance(node.server, Seen) and node.server.value.operator_keys:
         server = node.server.value
         return Seen(OperatorIdentity(server.operator_keys, server.operators), "VARZ")
+    configured = _configured_operator(node)
+    return configured if isinstance(configured, Seen) else better_reason(node.server, configured)
+
+
+def _configured_operator(node: Node) -> Evidence[OperatorIdentity]:
+    """Return the operators with a valid JWT in nats.config. If all JWTs are invalid, quote the flaw of the first."""
     entries = node.nats_config.value.operators if isinstance(node.nats_config, Seen) else ()
     if not entries:
-        return better_reason(node.server, missing_from_config(node, "operator"))
+        return missing_from_config(node, "operator")
     tokens = tuple(entry.value for entry in entries if isinstance(entry.value, Token))
     if tokens:
         where = next(entry.where for entry in entries if isinstance(entry.value, Token))
         return Seen(OperatorIdentity(tuple(token.subject for token in tokens), tokens), where)
     first = entries[0]
     why = f"{first.value.reason}: {first.value.detail}" if isinstance(first.value, Flaw) else "no operator JWT"
-    invalid = Missing.of(Reason.INVALID, first.where, f"cannot read the operator in nats.config: {why}")
-    return better_reason(node.server, invalid)
+    return Missing.of(Reason.INVALID, first.where, f"cannot read the operator in nats.config: {why}")
 
 
 def _system_account(node: Node) -> Evidence[str]:
-    """Return the system account of the running server, else that of nats.config, else that of the operator's JWT."""
+    """Return the system account of the running server, else the one that the node's nats.config leads to."""
     if isinstance(node.server, Seen) and node.server.value.system_account:
         return Seen(node.server.value.system_account, "VARZ")
-    if isinstance(node.nats_config, Seen):
-        config = node.nats_config.value
-        if config.system_account:
-            return Seen(config.system_account.value, config.system_account.where)
-        # an unresolved variable or an unread include could set it, and would override the operator's JWT
-        is_certainly_unset = config.lacking("system_account") is None
-        if is_certainly_unset:
-            for operator in config.operators:
-                if isinstance(operator.value, Token) and operator.value.system_account:
-                    return Seen(operator.value.system_account, operator.where)
+    configured = _configured_system_account(node.nats_config.value) if isinstance(node.nats_config, Seen) else None
+    if configured is not None:
+        return configured
     return better_reason(node.server, missing_from_config(node, "system_account"))
+
+
+def _configured_system_account(config: NatsConfig) -> Seen[str] | None:
+    """Return the system account that a nats.config sets, else that in an operator's JWT; ``None`` if it is unknown."""
+    if config.system_account:
+        return Seen(config.system_account.value, config.system_account.where)
+    if config.lacking("system_account") is not None:
+        return None  # an unresolved variable or an unread include could set it, and would override the operator's JWT
+    for operator in config.operators:
+        if isinstance(operator.value, Token) and operator.value.system_account:
+            return Seen(operator.value.system_account, operator.where)
+    return None
 
 
 def _preload(node: Node) -> Evidence[tuple[Preloaded, ...]]:
@@ -259,28 +283,36 @@ def _preload(node: Node) -> Evidence[tuple[Preloaded, ...]]:
 
 
 def _jetstream_enabled(node: Node) -> Evidence[bool]:
-    """Return whether a node has JetStream. It is off if either nats.config or the running server says so.
-
-    The file cannot turn it off if the doctor cannot resolve that setting, or if an option of the command line sets it.
-    """
-    config = node.nats_config
-    why_unresolved = config.value.lacking("jetstream.enabled") if isinstance(config, Seen) else None
-    if isinstance(config, Seen) and why_unresolved is None and option_for(node, "jetstream.enabled") is None:
-        block = config.value.jetstream
-        if block is None:
-            return Seen(value=False, where=config.where)
-        if not block.enabled:
-            return Seen(value=False, where=block.where)
+    """Return whether a node has JetStream. It is off if either nats.config or the running server says so."""
+    turned_off = _jetstream_turned_off_in_file(node)
+    if turned_off is not None:
+        return turned_off
     if isinstance(node.jetstream, Seen):
         return Seen(node.jetstream.value.enabled, "JSZ")
     if isinstance(node.greeting, Seen):
         return Seen(node.greeting.value.jetstream, node.greeting.where)
     # no server has answered, and the file does not turn it off
-    if why_unresolved is not None:
-        return why_unresolved
-    if isinstance(config, Seen):
-        return Seen(value=True, where=config.where)
-    return better_reason(node.greeting, missing_from_config(node, "jetstream.enabled"))
+    config = node.nats_config
+    if not isinstance(config, Seen):
+        return better_reason(node.greeting, missing_from_config(node, "jetstream.enabled"))
+    why_unresolved = config.value.lacking("jetstream.enabled")
+    return why_unresolved if why_unresolved is not None else Seen(value=True, where=config.where)
+
+
+def _jetstream_turned_off_in_file(node: Node) -> Seen[bool] | None:
+    """Return the value false, with its place, if a node's nats.config turns JetStream off; otherwise ``None``.
+
+    The file cannot turn it off if the doctor cannot resolve that setting, or if an option of the command line sets it.
+    """
+    config = node.nats_config
+    if not isinstance(config, Seen) or config.value.lacking("jetstream.enabled") is not None:
+        return None
+    if option_for(node, "jetstream.enabled") is not None:
+        return None
+    block = config.value.jetstream
+    if block is None:
+        return Seen(value=False, where=config.where)
+    return None if block.enabled else Seen(value=False, where=block.where)
 
 
 def _configured_routes(

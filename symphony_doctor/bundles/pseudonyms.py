@@ -507,9 +507,9 @@ class Pseudonyms:
         before = match.string[max(0, match.start() - 24) : match.start()]
         is_quoted = chunk[0] in _QUOTES
         is_known_name = word.lower() in self._known_names
-        # the chunk is quoted or has a port, and comes after a word such as "user" or "leader"
+        # as in: user "mark", or: leader mark:4222
         is_announced = (is_quoted or _WITH_PORT.search(word)) and _NAMES_NEXT.search(before)
-        # a name from the evidence is quoted, or comes after a label such as "Remote:"
+        # the evidence has a user or host "mark", and the text is: "mark", or: Remote: mark
         is_used_as_name = is_known_name and (is_quoted or _INTRODUCED.search(before))
         if is_announced or is_used_as_name:
             return self.name(chunk)
@@ -536,12 +536,9 @@ class Pseudonyms:
         value is judged alone. What looks like a path or an address is always replaced.
         """
         if "secret:" in chunk:
-            # the split keeps the fingerprints, at the odd indexes
             parts = _MASKED.split(chunk)
             if len(parts) > 1:
-                return "".join(
-                    part if index % 2 else self._replace_chunk_without_context(part) for index, part in enumerate(parts)
-                )
+                return self._replace_around_fingerprints(parts)
         # the key with its separator, if the chunk begins with one
         prefix = _KEY.match(chunk)
         if prefix is not None:
@@ -556,6 +553,12 @@ class Pseudonyms:
                 return prefix[0] + replaced
         looks_like_name = _IN_NAMES.search(chunk) or _ADDRESS.search(chunk)
         return chunk if not looks_like_name and self._has_only_message_words(chunk) else self.name(chunk)
+
+    def _replace_around_fingerprints(self, parts: list[str]) -> str:
+        """Join ``parts``, in which text and fingerprints of secrets alternate, with pseudonyms in the text only."""
+        return "".join(
+            part if index % 2 else self._replace_chunk_without_context(part) for index, part in enumerate(parts)
+        )
 
     def _has_only_message_words(self, text: str) -> bool:
         return all(map(self._is_message_word, _WORDS.findall(text)))
@@ -737,18 +740,24 @@ class Pseudonyms:
         if identifies_no_host:
             return text
         canonical = str(address)
-        is_ipv6 = isinstance(address, ipaddress.IPv6Address)
-        hashed_text = canonical
-        # 10.0.0.0/8 has only 24 bits, so two of a few thousand addresses can collide. Then another hash is tried
-        while canonical not in self._addresses:
+        if canonical not in self._addresses:
+            pseudonym = self._unused_private_address(canonical, is_ipv6=isinstance(address, ipaddress.IPv6Address))
+            self._addresses[canonical] = self._remember(pseudonym)
+        return self._addresses[canonical]
+
+    def _unused_private_address(self, address: str, *, is_ipv6: bool) -> str:
+        """Derive an address in fd00::/8 or 10.0.0.0/8 from the hash of ``address``, avoiding those already issued.
+
+        10.0.0.0/8 has only 24 bits, so two of a few thousand addresses can collide. Then another hash is tried.
+        """
+        hashed_text = address
+        while True:
             digest = self._digest(hashed_text, 16)
-            # a private address in fd00::/8 or 10.0.0.0/8
             packed = b"\xfd" + digest[:15] if is_ipv6 else b"\x0a" + digest[:3]
             candidate = str(ipaddress.ip_address(packed))
             if candidate not in self._issued:
-                self._addresses[canonical] = self._remember(candidate)
+                return candidate
             hashed_text += "+"
-        return self._addresses[canonical]
 
 
 def _learn_setting_values(

@@ -222,13 +222,13 @@ def verify(
     damaged = damaged_files(backup)
     document = {**summary(backup), "damaged": [{"path": path, "reason": why} for path, why in damaged.items()]}
 
-    # The further tests need intact files. The first decrypts the saved identity, if the user has offered a key or a
-    # passphrase; the error is empty on success
-    tests_identity = bool(passphrase_file or key or ask_passphrase) and not damaged
+    # the three further tests need intact files. First, decrypt the saved identity; the error is empty on success
+    has_secret = any((passphrase_file, key, ask_passphrase))
+    tests_identity = has_secret and not damaged
     identity_error = _test_identity(backup, key, passphrase_file) if tests_identity else ""
-    # gaps are the keys or messages that a saved stream lacks
+    # second, look for gaps, which are the keys or messages that a saved stream lacks
     gaps = {} if damaged else find_gaps(backup, backup.manifest.streams)
-    # the trial really restores the backup, and its gaps replace those found above
+    # third, really restore the backup as a trial. The gaps that the trial reports replace those found above
     trial = None
     if restore_test and not damaged:
         from symphony_doctor.workflows.backup import trial as restore_trial
@@ -242,15 +242,22 @@ def verify(
     if trial:
         lines += trial.lines(backup)
     if tests_identity:
-        document["identity_test"] = {"passed": not identity_error, "error": identity_error or None}
-        # the report's first line is the verdict. A success goes below it, and a failure at the very end
-        if identity_error:
-            lines.append(f"The test of the identity FAILED: {identity_error}")
-        else:
-            lines.insert(1, "Your passphrase or key decrypts the identity.")
+        _add_identity_result(document, lines, identity_error)
     _print(document if is_json else lines)
     has_failed = damaged or identity_error or (trial and trial.failed)
     return 0 if backup.manifest.is_whole and not has_failed else 1
+
+
+def _add_identity_result(document: dict[str, Any], lines: list[str], error: str) -> None:
+    """Add the result of decrypting the identity to the JSON document and to the text. ``error`` is empty on success.
+
+    The first line of the text is the verdict. A success goes right below it, and a failure at the very end.
+    """
+    document["identity_test"] = {"passed": not error, "error": error or None}
+    if error:
+        lines.append(f"The test of the identity FAILED: {error}")
+    else:
+        lines.insert(1, "Your passphrase or key decrypts the identity.")
 
 
 def _test_identity(backup: Backup, key_file: Path | None, passphrase_file: Path | None) -> str:

@@ -21,7 +21,9 @@ from symphony_doctor.console.interrupts import run_interruptible
 from symphony_doctor.console.output import is_ascii, is_colored, write_clean
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.formats.secrets.document_texts import Form
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.evidence import Missing, State
+from symphony_doctor.model.timeline import Timeline
 from symphony_doctor.reports._words import ascii_only
 from symphony_doctor.reports.text.timeline import timeline_screen
 from symphony_doctor.reports.timeline_json import timeline_document
@@ -76,15 +78,23 @@ def command(
     if is_json:
         document = json.dumps(timeline_document(timeline, cluster_name), indent=2) + "\n"
     else:
-        width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
         document = timeline_screen(
-            timeline, cluster_name, width=width, color=is_colored(color=not no_color), verbose=verbose
+            timeline, cluster_name, width=_screen_width(), color=is_colored(color=not no_color), verbose=verbose
         )
     # the requested addresses that do not respond and belong to no node
     for line in cluster.unseen:
         print_notice(secrets.redact(one_line(line)))
     form = Form.QUOTED if is_json else Form.PLAIN
     write_clean(ascii_only(document) if is_ascii() else document, secrets, form=form, masked=masked_count)
+    return _exit_status(timeline, cluster)
+
+
+def _screen_width() -> int:
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else 80
+
+
+def _exit_status(timeline: Timeline, cluster: Cluster) -> int:
+    """Return ``UNPROVEN`` if a log is unreadable, a requested address did not respond, or no log was read; else 0."""
     has_unreadable_log = any(_is_unreadable(node.log) for node in cluster.nodes)
     # a lane is the history of one node, and is covered where a log of it was read
     has_any_log = any(lane.covered for lane in timeline.lanes)

@@ -44,30 +44,15 @@ def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[Peer
     """Return the nats.config that the node of ``step`` would get if it joined anew. Raise ``EditError`` on failure.
 
     It is the file of the first peer, with the name, the addresses, the routes and the store of the node, and with paths
-    in its ``directory``. On a shared machine, the node also gets ports that no peer uses.
-
-    ``step`` describes the node: its server name, its route ``address``, the ``routes`` to its peers, and its store.
+    in its ``directory``. ``step`` describes the node: its server name, its route ``address``, the ``routes`` to its
+    peers, and its store.
     """
     source = peers[0]
-    peer_configs = [settings_of(peer.text) for peer in peers]
     node_host, route_port = route_address(step.address) or ("", 0)
     # on a shared machine, only an IP address replaces the hosts in the peer's file
     if step.shares_machine and not is_address(node_host):
         node_host = ""  # the node then keeps the hosts of the peer
-    taken_ports = _ports_of(peer_configs) | {route_port} if step.shares_machine else set()
-    source_config = peer_configs[0]
-    cluster_block = source_config.cluster
-    source_route_host = cluster_block.listen.host if cluster_block and cluster_block.listen else None
-    # if a peer's port is taken, the search for a free one begins at the port that the node last had
-    last_client_port, last_websocket_port = step.last_ports
-    network = NodeNetwork(
-        server_name=step.server_name,
-        cluster_name=cluster_block.name.value if cluster_block and cluster_block.name else "",
-        route_listen=format_address(listen_host(source_route_host or ALL_INTERFACES, node_host), route_port),
-        routes=tuple(_route_prefix(source.text) + address for address in step.routes),
-        client_port=_allocate_port(source_config.client, last_client_port, taken_ports),
-        websocket_port=_allocate_port(source_config.websocket, last_websocket_port, taken_ports),
-    )
+    network = _network_of(step, peers, node_host, route_port)
     # the rest is what `join` does: it rewrites the file of the origin, a peer, for the destination, this node
     peer_hosts = frozenset(map(_host_of, step.routes))
     origin = Origin(source.text, source.directory, [peer.text for peer in peers[1:]], peer_hosts)
@@ -75,6 +60,28 @@ def model_config(step: DeriveConfiguration, directory: str, peers: Sequence[Peer
         step.server_name, directory, host=node_host, address=node_host, shares_machine=step.shares_machine
     )
     return _with_store(joining_config(origin, destination, network, NATS), step.store)
+
+
+def _network_of(step: DeriveConfiguration, peers: Sequence[PeerFile], node_host: str, route_port: int) -> NodeNetwork:
+    """Return the names, routes and ports for the node of ``step``, modelled on the nats.config of its first peer.
+
+    On a shared machine, the node gets ports that no peer uses. The search for such a port begins at the one that the
+    node last had.
+    """
+    peer_configs = [settings_of(peer.text) for peer in peers]
+    taken_ports = _ports_of(peer_configs) | {route_port} if step.shares_machine else set()
+    source_config = peer_configs[0]
+    cluster_block = source_config.cluster
+    source_route_host = cluster_block.listen.host if cluster_block and cluster_block.listen else None
+    last_client_port, last_websocket_port = step.last_ports
+    return NodeNetwork(
+        server_name=step.server_name,
+        cluster_name=cluster_block.name.value if cluster_block and cluster_block.name else "",
+        route_listen=format_address(listen_host(source_route_host or ALL_INTERFACES, node_host), route_port),
+        routes=tuple(_route_prefix(peers[0].text) + address for address in step.routes),
+        client_port=_allocate_port(source_config.client, last_client_port, taken_ports),
+        websocket_port=_allocate_port(source_config.websocket, last_websocket_port, taken_ports),
+    )
 
 
 def _host_of(address: str) -> str:

@@ -53,26 +53,48 @@ def _with_causes(unsorted: Iterable[ReportedFinding], checks: Mapping[str, Check
         item.id for item in findings if _lacks_cause_on_a_node(item, checks[item.code], findings, index)
     }
     # by the ID of a symptom, the ID of its cause
-    causes: dict[str, str] = {}
-    for item in findings:
-        cause = None if item.id in partly_explained else _first_cause(item, checks[item.code], index, causes)
-        if cause is not None:
-            causes[item.id] = cause
-    severities = {item.id: item.severity for item in findings}
-    for item in findings:
-        # the findings that this one claims to explain. A link from one that it follows from would close a cycle
-        for symptom in index.symptoms_of(item):
-            can_be_claimed = symptom.id not in causes and symptom.id not in partly_explained
-            if can_be_claimed and not _follows_from(item.id, symptom.id, causes):
-                causes[symptom.id] = item.id
-                # the cause takes the place of its symptom among the root causes, so it must be at least as severe
-                severities[item.id] = max(severities[item.id], symptom.severity)
+    causes = _causes_named_by_checks(findings, checks, index, partly_explained)
+    severities = _claim_symptoms(findings, index, causes, partly_explained)
     # these are listed under a cause, but can stay when only that is repaired
     waiting_ids = _ids_that_only_wait(findings, checks, index, causes)
     return [
         replace(item, cause=causes.get(item.id), severity=severities[item.id], only_waits=item.id in waiting_ids)
         for item in findings
     ]
+
+
+def _causes_named_by_checks(
+    findings: list[ReportedFinding], checks: Mapping[str, Check], index: _FindingIndex, root_ids: set[str]
+) -> dict[str, str]:
+    """Map the ID of each finding to that of the first cause that its check names. The ``root_ids`` get no cause."""
+    causes: dict[str, str] = {}
+    for item in findings:
+        if item.id in root_ids:
+            continue
+        cause = _first_cause(item, checks[item.code], index, causes)
+        if cause is not None:
+            causes[item.id] = cause
+    return causes
+
+
+def _claim_symptoms(
+    findings: list[ReportedFinding], index: _FindingIndex, causes: dict[str, str], root_ids: set[str]
+) -> dict[str, Severity]:
+    """Record each finding in ``causes`` as the cause of the symptoms that it claims. Return the new severities by ID.
+
+    ``causes`` maps the ID of a symptom to that of its cause. A symptom cannot be claimed if it has a cause already, is
+    among the ``root_ids``, or is itself a cause of the claiming finding, which would close a cycle.
+
+    A cause takes the place of its symptom among the root causes, so it becomes at least as severe as that symptom.
+    """
+    severities = {item.id: item.severity for item in findings}
+    for item in findings:
+        for symptom in index.symptoms_of(item):
+            can_be_claimed = symptom.id not in causes and symptom.id not in root_ids
+            if can_be_claimed and not _follows_from(item.id, symptom.id, causes):
+                causes[symptom.id] = item.id
+                severities[item.id] = max(severities[item.id], symptom.severity)
+    return severities
 
 
 def _lacks_cause_on_a_node(
@@ -104,12 +126,8 @@ def _ids_that_only_wait(
     These are separate faults that are only listed under a cause, symptoms that a second fault explains too, and all
     that such findings explain. ``causes`` maps the ID of each explained finding to that of its cause.
     """
-    by_id = {item.id: item for item in findings}
     explained = [item for item in findings if item.id in causes]
-    # a finding that is listed under a cause, but is not its consequence
-    separate_faults = {
-        item.id for item in explained if not _can_follow(item, checks[item.code], by_id[causes[item.id]])
-    }
+    separate_faults = _ids_of_separate_faults(findings, checks, causes)
 
     def fault_of(item_id: str) -> str:
         """Return the ID of the nearest separate fault or root cause at or above a finding."""
@@ -124,6 +142,15 @@ def _ids_that_only_wait(
     }
     # the chain of causes begins with the finding itself
     return {item.id for item in explained if not staying_ids.isdisjoint(_chain_of_causes(item.id, causes))}
+
+
+def _ids_of_separate_faults(
+    findings: list[ReportedFinding], checks: Mapping[str, Check], causes: dict[str, str]
+) -> set[str]:
+    """Return the IDs of the findings that are listed under a cause, although they cannot be its consequence."""
+    by_id = {item.id: item for item in findings}
+    explained = (item for item in findings if item.id in causes)
+    return {item.id for item in explained if not _can_follow(item, checks[item.code], by_id[causes[item.id]])}
 
 
 def _ids_with_second_cause(

@@ -165,16 +165,14 @@ class Gating:
         procedure = tuple(steps)
         # for each stop or restart, all nodes that are down during it; empty for other steps
         stopped_at_step = _stopped_together(procedure)
-        # A procedure that stops a majority is an intended outage of the cluster. The gate then judges each node alone,
-        # not together with those that are stopped already
-        most_stopped = max(map(len, stopped_at_step), default=0)
-        is_outage = self._cluster.size > 1 and most_stopped >= self._cluster.majority
+        is_outage = self._is_intended_outage(stopped_at_step)
         gated_steps: list[AnyStep] = []
         for position, (step, stopped_nodes) in enumerate(zip(procedure, stopped_at_step, strict=True)):
             node = self._cluster.node(step.node or "")
             if stopped_nodes and node is not None and not node.is_down:
                 # the grounds that do not count, because the procedure itself deals with them
                 waived = {*repaired, *self._waived_grounds(procedure, position)}
+                # in an outage, the gate judges each node alone, not together with those that are stopped already
                 judged_nodes = (node.name,) if is_outage else stopped_nodes
                 # None means that the step is allowed, and needs no ok-to-stop before it
                 decision = self._decide(step, judged_nodes, waived, is_outage=is_outage)
@@ -182,6 +180,11 @@ class Gating:
                     gated_steps.append(decision)
             gated_steps.append(step)
         return tuple(gated_steps)
+
+    def _is_intended_outage(self, stopped_at_step: list[tuple[str, ...]]) -> bool:
+        """Tell whether a procedure has a majority of a cluster of several nodes stopped at any one of its steps."""
+        most_stopped = max(map(len, stopped_at_step), default=0)
+        return self._cluster.size > 1 and most_stopped >= self._cluster.majority
 
     def _is_start(self, step: AnyStep) -> bool:
         """Tell whether a step starts a node that is down. A pod starts by its replacement."""
@@ -195,13 +198,11 @@ class Gating:
         ``steps`` of the procedure remove some of its grounds for a refusal.
         """
         step = steps[position]
-        started_before = (
-            self._cluster.node(earlier.node or "") for earlier in steps[:position] if self._is_start(earlier)
-        )
-        if any(node is not None and node.is_down for node in started_before):
-            yield Ground.QUORUM  # by then, a node that is down will be back
+        name = step.node or ""
+        if self._starts_node_that_is_down(steps[:position]):
+            yield Ground.QUORUM  # by the time of this step, that node will be back
         # the steps put back the settings that an edit has removed from nats.config, so the next start loses none
-        if self._corrects_edits(steps, step.node or ""):
+        if self._corrects_edits(steps, name):
             yield Ground.EDIT
         # the remaining grounds are waived only for a stop, not for a restart
         if step.operation is not Operation.STOP:
@@ -211,7 +212,11 @@ class Gating:
         if not self._gate.has_quorum:
             yield Ground.QUORUM  # it is lost already
         steps_on_node = [other for other in steps if other.node == step.node]
-        yield from self._grounds_repaired_while_stopped(step.node or "", steps_on_node)
+        yield from self._grounds_repaired_while_stopped(name, steps_on_node)
+
+    def _starts_node_that_is_down(self, steps: Iterable[AnyStep]) -> bool:
+        started_nodes = (self._cluster.node(step.node or "") for step in steps if self._is_start(step))
+        return any(node is not None and node.is_down for node in started_nodes)
 
     def _grounds_repaired_while_stopped(self, name: str, steps_on_node: list[AnyStep]) -> Iterable[Ground]:
         """Return the reasons against a node's next start that its steps remove, by changing files or their owner."""
@@ -262,33 +267,49 @@ class Gating:
         """
         operation = step.operation or Operation.STOP
         objections = self._gate.objections(names, operation)
-        # The remedy repairs whatever keeps the node from coming back, and the node runs under the name of another one.
-        # Then it adds nothing to the quorum until this remedy gives it its own name
-        is_renamed = waived >= COMING_BACK and self._shares_server_name(names[-1])
-        effects = self._gate.stopping(names)
-
-        # in an outage, only a node that would not come back, or a harmful edit, forbids the step
-        forbidding = set(_FORBIDDING_IN_OUTAGE if is_outage else _FORBIDDING) - waived
-        if is_renamed:
-            forbidding.discard(Ground.QUORUM)
-        if effects.shared_stores and operation is Operation.RESTART:
-            # the node would start on another node's store, which a remedy for another fault, such as a certificate,
-            # does not repair
-            forbidding.add(Ground.CONFIGURATION)
-        if effects.loses_only_positions:
-            forbidding.discard(Ground.MEMORY)  # no message is lost, and ``fix`` wants the rest confirmed
+        forbidding = self._forbidding_grounds(names, operation, waived, is_outage=is_outage)
         for objection in objections:
             if objection.ground in forbidding:
                 return replace(_refusing_step(operation, names, objection), heading=step.heading)
 
-        # the step is allowed. Omit ok-to-stop if it would refuse what this remedy is there to do, or if no other node
-        # relies on these nodes
-        is_repair = step.operation is Operation.STOP and any(objection.ground in waived for objection in objections)
-        would_be_refused = is_outage or is_repair or is_renamed or effects.dangers
-        if would_be_refused or not self._gate.serves(names):
-            return None
         remaining_objections = [objection for objection in objections if objection.ground not in waived]
+        stops_despite_objection = step.operation is Operation.STOP and len(remaining_objections) < len(objections)
+        if is_outage or stops_despite_objection or self._is_refused_by_command(names, waived):
+            return None  # ok-to-stop would refuse what this remedy is there to do
+        if not self._gate.serves(names):
+            return None  # no other node relies on these nodes
         return OkToStop(names, _condition_to_go_on(remaining_objections), heading=step.heading)
+
+    def _forbidding_grounds(
+        self, names: tuple[str, ...], operation: Operation, waived: set[Ground], *, is_outage: bool
+    ) -> set[Ground]:
+        """Return the grounds on which a remedy may not stop or restart the last of the nodes ``names``.
+
+        In an intended outage, only a node that would not come back, or a harmful edit, forbids the step. The ``waived``
+        grounds do not count, because the remedy itself deals with them.
+        """
+        forbidding = set(_FORBIDDING_IN_OUTAGE if is_outage else _FORBIDDING) - waived
+        if self._gets_own_name_back(names[-1], waived):
+            forbidding.discard(Ground.QUORUM)
+        effects = self._gate.stopping(names)
+        if effects.shared_stores and operation is Operation.RESTART:
+            # The node would start on the store of another node. A remedy for another fault, such as a certificate, does
+            # not repair that
+            forbidding.add(Ground.CONFIGURATION)
+        if effects.loses_only_positions:
+            forbidding.discard(Ground.MEMORY)  # no message is lost, and ``fix`` asks to confirm the loss of positions
+        return forbidding
+
+    def _gets_own_name_back(self, name: str, waived: set[Ground]) -> bool:
+        """Tell whether a node runs under another node's server name, and the remedy repairs its configuration.
+
+        Such a node adds nothing to the quorum until the remedy gives it its own name, so stopping it costs no quorum.
+        """
+        return waived >= COMING_BACK and self._shares_server_name(name)
+
+    def _is_refused_by_command(self, names: tuple[str, ...], waived: set[Ground]) -> bool:
+        """Tell whether ``ok-to-stop`` would refuse a stop that the remedy may make, for a shared name or a danger."""
+        return self._gets_own_name_back(names[-1], waived) or bool(self._gate.stopping(names).dangers)
 
     def _shares_server_name(self, name: str) -> bool:
         """Tell whether a node runs under the same server name as another running node."""
@@ -302,25 +323,37 @@ class Gating:
     def _with_losses(self, remedy: Remedy) -> Remedy:
         """Add to the costs of a remedy the data that exists only in the memory of the nodes that it stops.
 
-        A certain loss makes the remedy destructive. Without one, the first possible loss is named.
+        A certain loss (``OnlyCopy``) makes the remedy destructive. Without one, the first possible loss is named.
         """
         operations = ((step.operation, step.node) for step in remedy.procedure if step.operation and step.node)
-        # what is lost if the steps run in this order: an OnlyCopy is a certain loss, and a PossibleLoss an uncertain
-        # one
         risks = self._holdings.lost_in_turn(operations)
-        losses = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
-        if len(losses) > _MAX_LISTED_LOSSES:
-            unlisted_count = len(losses) - _MAX_LISTED_LOSSES
-            losses[_MAX_LISTED_LOSSES:] = [f"{unlisted_count} more (see {doctor_command('ok-to-stop')})"]
-        if losses:
-            return replace(remedy, costs=(*remedy.costs, f"This loses {join_names(losses)}"), risk=Risk.DESTRUCTIVE)
-        # Name a possible loss only for a node that has answered. Without access to a server, every remedy would have
-        # the same doubt, which the report lists once
+        certain_losses = [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+        if certain_losses:
+            cost = f"This loses {_list_losses(certain_losses)}"
+            return replace(remedy, costs=(*remedy.costs, cost), risk=Risk.DESTRUCTIVE)
+        possible_loss = self._first_possible_loss(risks)
+        if possible_loss is None:
+            return remedy
+        return replace(remedy, costs=(*remedy.costs, capitalised(danger_words(possible_loss))))
+
+    def _first_possible_loss(self, risks: Iterable[object]) -> PossibleLoss | None:
+        """Return the first possible loss among ``risks`` on a node whose server has answered.
+
+        Without access to a server, every remedy would have the same doubt, which the report lists once instead.
+        """
         answering_nodes = {node.name for node in self._cluster.nodes if isinstance(node.jetstream, Seen)}
         for risk in risks:
             if isinstance(risk, PossibleLoss) and risk.node in answering_nodes:
-                return replace(remedy, costs=(*remedy.costs, capitalised(danger_words(risk))))
-        return remedy
+                return risk
+        return None
+
+
+def _list_losses(losses: list[str]) -> str:
+    """Join the first few losses into a phrase, and count the rest."""
+    listed = losses[:_MAX_LISTED_LOSSES]
+    if len(losses) > len(listed):
+        listed.append(f"{len(losses) - len(listed)} more (see {doctor_command('ok-to-stop')})")
+    return join_names(listed)
 
 
 def _top_key(key: str) -> str:

@@ -28,22 +28,32 @@ def mute(report: Report, checks: Iterable[Check], mutes: Iterable[Mute]) -> Repo
     all_mutes = tuple(mutes)
     if not all_mutes:
         return report
-    default_severities = {check.code: check.severity for check in checks}
-    max_severities = {entry: entry.severity or default_severities.get(entry.code, Severity.INFO) for entry in all_mutes}
+    max_severities = _max_severities(all_mutes, checks)
     today = datetime.fromtimestamp(report.generated_at, UTC).date()
     trees = _CauseTrees(report.findings)
     results = tuple(_apply_mute(entry, max_severities, report, trees, today) for entry in all_mutes)
-    muted_ids: set[str] = set()
-    for result in results:
-        for finding_id in result.findings:
-            # a muted finding takes all that it explains with it
-            muted_ids.update(item.id for item in trees.below(finding_id))
+    muted_ids = _muted_ids(results, trees)
     return replace(
         report,
         findings=tuple(item for item in report.findings if item.id not in muted_ids),
         muted=tuple(item for item in report.findings if item.id in muted_ids),
         mutes=results,
     )
+
+
+def _max_severities(mutes: Iterable[Mute], checks: Iterable[Check]) -> dict[Mute, Severity]:
+    """Return the worst severity that each mute hides: its own, or else the default severity of its check."""
+    default_severities = {check.code: check.severity for check in checks}
+    return {entry: entry.severity or default_severities.get(entry.code, Severity.INFO) for entry in mutes}
+
+
+def _muted_ids(results: Iterable[MuteResult], trees: _CauseTrees) -> set[str]:
+    """Return the IDs of the findings that the mutes hide, and of all findings that these explain."""
+    muted_ids: set[str] = set()
+    for result in results:
+        for finding_id in result.findings:
+            muted_ids.update(item.id for item in trees.below(finding_id))
+    return muted_ids
 
 
 def has_mute(item: ReportedFinding, mutes: Iterable[Mute]) -> bool:
@@ -90,11 +100,22 @@ def _apply_mute(
     if today > entry.until:
         return MuteResult(entry, MuteState.EXPIRED, max_severity, findings=(), over=named_ids)
     if not named_ids:
-        # only a check that ran to its end shows that the mute is not needed
-        statuses = (result.status for result in report.results if result.code == entry.code)
-        has_check_decided = any(status in {Status.PASSED, Status.FAILED} for status in statuses)
-        state = MuteState.UNUSED if has_check_decided else MuteState.UNDECIDED
-        return MuteResult(entry, state, max_severity, findings=(), over=())
+        return MuteResult(entry, _state_without_findings(entry, report), max_severity, findings=(), over=())
+    return _hide_unless_worse(entry, max_severity, named_ids, trees)
+
+
+def _state_without_findings(entry: Mute, report: Report) -> MuteState:
+    """Return the state of a mute that matches no finding. It is known to be unused only if its check ran to its end."""
+    statuses = (result.status for result in report.results if result.code == entry.code)
+    has_check_decided = any(status in {Status.PASSED, Status.FAILED} for status in statuses)
+    return MuteState.UNUSED if has_check_decided else MuteState.UNDECIDED
+
+
+def _hide_unless_worse(entry: Mute, max_severity: Severity, named_ids: Iterable[str], trees: _CauseTrees) -> MuteResult:
+    """Return the result of a mute that has not expired, and that names the findings with ``named_ids``.
+
+    A finding stays visible if it, or any finding that it explains, is worse than ``max_severity``.
+    """
     hidden_ids = []
     worse_ids = []
     for finding_id in named_ids:

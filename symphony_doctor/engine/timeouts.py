@@ -17,8 +17,22 @@ _TIMEOUTS: Final = SLOW_READS | {Reason.REQUEST_TIMED_OUT, Reason.LOG_TIMED_OUT}
 def timeouts_of(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[Gap, ...]:
     """Return one gap for each node on which a read has timed out, from the node's evidence or the results of checks.
 
-    A timeout of the node's log is chosen only if there is no other. The gaps of checks on a node that is down are left
-    out: that it does not respond is a finding of its own.
+    The first timeout of a node is chosen, but a timeout of its log only if there is no other.
+    """
+    gaps = _all_gaps(cluster, results)
+    gaps_with_logs_last = sorted(gaps, key=lambda gap: gap.missing.reason is Reason.LOG_TIMED_OUT)
+    timeout_by_node: dict[str | None, Gap] = {}
+    for gap in gaps_with_logs_last:
+        # the reason must be a slow read or request, and the deadline must have ended it
+        if gap.missing.reason in _TIMEOUTS and gap.missing.state is State.TIMED_OUT:
+            timeout_by_node.setdefault(gap.node, gap)
+    return tuple(timeout_by_node.values())
+
+
+def _all_gaps(cluster: Cluster, results: Iterable[CheckResult]) -> list[Gap]:
+    """Return a gap for all evidence that the nodes lack, followed by the gaps that the checks have reported.
+
+    The gaps of checks on a node that is down are left out, because a finding already says that it does not respond.
     """
     down_nodes = {node.name for node in cluster.nodes if node.is_down}
     gaps: list[Gap] = []
@@ -26,13 +40,7 @@ def timeouts_of(cluster: Cluster, results: Iterable[CheckResult]) -> tuple[Gap, 
         gaps.extend(Gap(node.name, missing) for missing in _missing_evidence(node))
     for result in results:
         gaps.extend(gap for gap in result.gaps if gap.node not in down_nodes)
-    gaps_with_logs_last = sorted(gaps, key=lambda gap: gap.missing.reason is Reason.LOG_TIMED_OUT)
-    timeout_by_node: dict[str | None, Gap] = {}
-    for gap in gaps_with_logs_last:
-        # the reason must be a slow read or request, and the deadline must have ended it. The first gap of a node wins
-        if gap.missing.reason in _TIMEOUTS and gap.missing.state is State.TIMED_OUT:
-            timeout_by_node.setdefault(gap.node, gap)
-    return tuple(timeout_by_node.values())
+    return gaps
 
 
 def _missing_evidence(node: Node) -> Iterator[Missing]:

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.finding import Remedy, Severity
+from symphony_doctor.model.finding import Blocker, Remedy, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import Report, ReportedFinding, findings_by_root, root_id
 
@@ -41,15 +41,22 @@ def _awaited_first(findings: list[ReportedFinding]) -> tuple[ReportedFinding, ..
     roots_by_code_and_severity = by_key(((root.code, root.severity), root) for root in roots)
     ordered_trees: dict[str, list[ReportedFinding]] = {}
     for root in roots:
-        # the codes DL... warn of a loss of data, and no other finding may move above them
-        may_be_overtaken = not root.code.startswith("DL")
-        if may_be_overtaken and root.finding.remedies:
-            # ``after`` has the codes to repair first. Their findings go ahead, unless they have a place already
-            for awaited_code in root.finding.remedies[0].after:
-                for awaited in roots_by_code_and_severity.pop((awaited_code, root.severity), ()):
-                    ordered_trees.setdefault(awaited.id, tree_by_root_id[awaited.id])
+        for awaited_code in _codes_to_list_before(root):
+            for awaited in roots_by_code_and_severity.pop((awaited_code, root.severity), ()):
+                # a root cause that has been placed already stays where it is
+                ordered_trees.setdefault(awaited.id, tree_by_root_id[awaited.id])
         ordered_trees.setdefault(root.id, tree_by_root_id[root.id])
     return tuple(chain.from_iterable(ordered_trees.values()))
+
+
+def _codes_to_list_before(root: ReportedFinding) -> tuple[str, ...]:
+    """Return the codes of the findings that must be repaired before the first remedy of a root cause can be applied.
+
+    A code that begins with DL warns of a loss of data. No finding may move above such a warning, so it gets none.
+    """
+    if root.code.startswith("DL") or not root.finding.remedies:
+        return ()
+    return root.finding.remedies[0].after
 
 
 def _root_codes(report: Report) -> _RootCodes:
@@ -86,12 +93,17 @@ def _with_awaited_codes(remedy: Remedy, own_code: str, root_codes: _RootCodes) -
     if own_code in remedy.after:
         remedy = replace(remedy, after=tuple(code for code in remedy.after if code != own_code))
     for blocker in remedy.blockers:
-        awaited_codes: set[str] = set()
-        for cause in blocker.causes:
-            awaited_codes.update(root_codes.get(cause, ()))
-        awaited_codes.discard(own_code)
+        awaited_codes = _codes_that_report(blocker, root_codes) - {own_code}
         if awaited_codes:
             after = tuple(dict.fromkeys((*remedy.after, *sorted(awaited_codes))))
             preconditions = tuple(line for line in remedy.preconditions if line not in blocker.lines)
             remedy = replace(remedy, after=after, preconditions=preconditions)
     return remedy
+
+
+def _codes_that_report(blocker: Blocker, root_codes: _RootCodes) -> set[str]:
+    """Return the codes of the root causes in this run that report any possible cause of a blocker."""
+    codes: set[str] = set()
+    for cause in blocker.causes:
+        codes.update(root_codes.get(cause, ()))
+    return codes

@@ -185,23 +185,23 @@ def _faults(value: object, kind: Any, path: TomlPath) -> Iterator[str]:  # noqa:
     Tables and lists are examined entry by entry, because msgspec would report only the first fault.
     """
     allowed_types = _allowed_types(kind)
-    if isinstance(value, dict):
-        table_type = next((allowed for allowed in allowed_types if _is_table(allowed)), None)
-        if table_type is not None:
-            yield from _table_faults(value, table_type, path)
-            return
-    if isinstance(value, list):
-        list_type = next((allowed for allowed in allowed_types if get_origin(allowed) is tuple), None)
-        if list_type is not None:
-            item_type = get_args(list_type)[0]
-            for index, item in enumerate(value):
-                yield from _faults(item, item_type, (*path, index))
-            return
-    try:
-        msgspec.convert(value, kind)
-    except msgspec.ValidationError:
-        expected = " or ".join(dict.fromkeys(map(_describe_type, allowed_types)))
-        yield f"{dotted(path)}: expected {expected}, found {_describe_value(value)}"
+    if isinstance(value, dict) and (table_type := next(filter(_is_table, allowed_types), None)) is not None:
+        yield from _table_faults(value, table_type, path)
+    elif isinstance(value, list) and (list_type := next(filter(_is_list, allowed_types), None)) is not None:
+        item_type = get_args(list_type)[0]
+        for index, item in enumerate(value):
+            yield from _faults(item, item_type, (*path, index))
+    else:
+        try:
+            msgspec.convert(value, kind)
+        except msgspec.ValidationError:
+            expected = " or ".join(dict.fromkeys(map(_describe_type, allowed_types)))
+            yield f"{dotted(path)}: expected {expected}, found {_describe_value(value)}"
+
+
+def _is_list(kind: object) -> bool:
+    """Tell whether a type hint stands for a TOML list. The inventory stores lists as tuples."""
+    return get_origin(kind) is tuple
 
 
 def _table_faults(table: Mapping[str, object], kind: Any, path: TomlPath) -> Iterator[str]:  # noqa: ANN401

@@ -59,23 +59,30 @@ def _joined_key(path: tuple[str, ...]) -> str:
 
 
 def nats_addresses(body: bytes) -> tuple[tuple[str, int], ...]:
-    """Return the NATS client addresses in a response: URLs of NATS, and ``HOST:PORT`` under a key that names NATS."""
+    """Return the NATS client addresses anywhere in a JSON response, without duplicates and up to ``MAX_ADDRESSES``."""
     addresses: dict[tuple[str, int], None] = {}  # an ordered set
     for path, text in _leaves(json_or_none(body)):
         key = ".".join(path)
         if _OTHER_PORT.search(key):
             continue  # the key names another port than that for clients, such as that of the routes
         for part in text.split(","):
-            scheme, _, rest = part.strip().rpartition("://")
-            address = _host_and_port(rest)
-            if address is None:
-                continue
-            host, port = address
-            is_nats_url = scheme in {"nats", "tls"}
-            is_under_nats_key = not scheme and "nats" in key and port is not None
-            if is_nats_url or is_under_nats_key:
-                addresses[host, port or DEFAULT_CLIENT_PORT] = None
+            if address := _nats_address(part.strip(), key):
+                addresses[address] = None
     return tuple(addresses)[:MAX_ADDRESSES]
+
+
+def _nats_address(text: str, key: str) -> tuple[str, int] | None:
+    """Return the host and port of a nats:// or tls:// URL, or of ``HOST:PORT`` under a JSON ``key`` that names NATS."""
+    scheme, _, rest = text.rpartition("://")
+    address = _host_and_port(rest)
+    if address is None:
+        return None
+    host, port = address
+    is_nats_url = scheme in {"nats", "tls"}
+    is_under_nats_key = not scheme and "nats" in key and port is not None
+    if is_nats_url or is_under_nats_key:
+        return host, port or DEFAULT_CLIENT_PORT
+    return None
 
 
 def issuer(body: bytes) -> str:
@@ -112,12 +119,16 @@ def _host_of_claim(text: str) -> str | None:
     if address is None:
         return None
     host, _ = address
-    # a link to the vendor's documentation is not the address of this installation
-    if f".{host}".endswith(".cirata.com") or host.startswith("cirata."):
+    if _is_host_of_vendor(host):
         return None
     has_known_scheme = scheme in {"http", "https", "nats", "tls"}
     is_clearly_host = has_known_scheme or label or _DOMAIN.fullmatch(host) or _is_ip(host)
     return host if is_clearly_host else None
+
+
+def _is_host_of_vendor(host: str) -> bool:
+    """Tell whether a host is Cirata's own. A link to its documentation is not the address of this installation."""
+    return f".{host}".endswith(".cirata.com") or host.startswith("cirata.")
 
 
 def _host_and_port(text: str) -> tuple[str, int | None] | None:

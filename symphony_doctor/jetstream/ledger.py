@@ -278,8 +278,9 @@ class Ledger(Struct, frozen=True):
             return False
         lacks_data = bool(kinds & {Kind.MESSAGES, Kind.POSITION})
         if lacks_data:
-            # None of the other repairs is safe: a new leader could be a replica that lacks messages. ``hand_over``
-            # makes a server with all data the leader and returns its name, or an empty text if it cannot
+            # Copying the stream again is the only safe repair here, because any other could make a replica that lacks
+            # messages the leader. ``hand_over`` first makes a server with all data the leader. It returns the name of
+            # that server, or an empty text if it has failed
             complete_server = await self.hand_over(record, recorded, replicas, differences) if replica_count > 1 else ""
             if not complete_server:
                 return False

@@ -66,12 +66,7 @@ async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
     # ``target.values`` are the settings that the update has made
     if changed_keys := settings_changed(current, target.values):
         raise RepairRefused(f"{', '.join(changed_keys)} changed after the repair")
-    # a server enforces a lower limit at once, so each must stay at or above these values
-    lowest_safe_limits = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
-    if info.state.messages:
-        # the ages of the messages and their counts per subject are not known here, so these may not fall at all
-        lowest_safe_limits |= {key: current.get(key) or 0 for key in ("max_age", "max_msgs_per_subject")}
-    for key, lowest_safe_limit in lowest_safe_limits.items():
+    for key, lowest_safe_limit in _lowest_safe_limits(info, current).items():
         former_limit = before.get(key) or 0
         # a limit of 0 or less means unlimited
         if 0 < former_limit < lowest_safe_limit:
@@ -80,6 +75,18 @@ async def _undo_update(target: Target, before: Mapping[str, Any]) -> str:
     target.began(current)
     await target.client.update_stream({**info.config, **before})
     return f"restored {', '.join(before)}"
+
+
+def _lowest_safe_limits(info: StreamInfo, current: Mapping[str, Any]) -> dict[str, int]:
+    """Return how far each limit of a stream can be lowered without deleting messages. A server enforces it at once.
+
+    The limits on messages and bytes can go down to what the stream contains. The ages of its messages and their counts
+    per subject are unknown, so those limits must keep their ``current`` values unless the stream is empty.
+    """
+    limits = {"max_msgs": info.state.messages, "max_bytes": info.state.bytes}
+    if info.state.messages:
+        limits |= {key: current.get(key) or 0 for key in ("max_age", "max_msgs_per_subject")}
+    return limits
 
 
 async def _step_down(target: Target, info: StreamInfo) -> str:

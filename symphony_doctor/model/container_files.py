@@ -42,8 +42,15 @@ def loses_data(node: Node) -> bool:
         return not _is_on_persistent_volume(pod, node.store.value.real_path or node.store.value.path)
     if node.store.is_absence:
         return False
-    # The place of the store is unknown. A container that has ended has lost its own files already, so only the volumes
-    # of its pod are left to lose.
+    return _has_volatile_files(pod)  # the store may be anywhere in the pod
+
+
+def _has_volatile_files(pod: Pod) -> bool:
+    """Tell whether a pod has any place for a store that a restart may delete.
+
+    The files of a running container are such a place. A container that has ended has lost its own files already, so
+    only those volumes of its pod that are not persistent are left to lose.
+    """
     container_runs = not pod.waiting
     # /tmp is not taken for a place of the store
     has_volatile_volume = any(not mount.is_persistent and mount.path != "/tmp" for mount in pod.mounts)  # noqa: S108

@@ -19,26 +19,31 @@ def may_have_forgotten_purge(cluster: Cluster, longer: Sequence[Copy], shorter: 
     """Tell whether a forgotten purge can explain that the ``longer`` replicas begin earlier than the ``shorter`` ones.
 
     Old server versions can bring purged messages back when they start after a crash. The other explanation is that the
-    shorter replicas have lost their first messages. Both faults arise at a start, so the replica of a server that has
-    run for longer is more likely to be right.
-
-    So a longer replica must be on an affected version, and all their servers must have started after the first message.
-    One server with a shorter replica must have started early enough: before those servers if the shorter replicas are
-    the majority, and otherwise before the first message.
+    shorter replicas have lost their first messages. Both faults arise when a server starts, so the replica of the
+    server that has run for longer is more likely to be right.
     """
-    longer_servers = [server_with(cluster, replica) for replica in longer]
-    has_affected_version = any(server is not None and server.version in FORGETS_PURGES for server in longer_servers)
-    if not has_affected_version:
+    if not _has_affected_version(cluster, longer):
         return False
     first_message_at = min(replica.first_at for replica in longer)
-    # an unknown start counts against the purge: as very early here, and as very late below
-    longer_running_since = min(server.started_at if server is not None else 0.0 for server in longer_servers)
+    # an unknown start time must not speak for a purge, so it counts as very early here, and as very late below
+    longer_running_since = _earliest_start(cluster, longer, if_unknown=0.0)
     if longer_running_since <= first_message_at:
-        # a server that has run since the first message has not rebuilt its index
-        return False
-    shorter_servers = [server_with(cluster, replica) for replica in shorter]
-    shorter_running_since = min((server.started_at for server in shorter_servers if server), default=math.inf)
+        return False  # a server that has run since the first message cannot have brought it back at a start
+    shorter_running_since = _earliest_start(cluster, shorter, if_unknown=math.inf)
     if len(shorter) > len(longer):
         return shorter_running_since < longer_running_since
-    # one damaged disk explains a minority as well, unless its server has run through the whole life of these messages
+    # The shorter replicas are not a majority, so a damaged disk explains them just as well. That is ruled out only if
+    # one of their servers has been running since before the first message
     return shorter_running_since < first_message_at
+
+
+def _has_affected_version(cluster: Cluster, replicas: Sequence[Copy]) -> bool:
+    """Tell whether any of the replicas is on a server version that can forget a purge."""
+    servers = [server_with(cluster, replica) for replica in replicas]
+    return any(server is not None and server.version in FORGETS_PURGES for server in servers)
+
+
+def _earliest_start(cluster: Cluster, replicas: Sequence[Copy], if_unknown: float) -> float:
+    """Return when the first of the replicas' servers started. An unknown server counts with the time ``if_unknown``."""
+    servers = [server_with(cluster, replica) for replica in replicas]
+    return min((server.started_at if server is not None else if_unknown for server in servers), default=if_unknown)

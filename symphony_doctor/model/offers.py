@@ -164,16 +164,7 @@ def with_carried_options(arguments: Sequence[str]) -> tuple[str, ...]:
     # the options of the running call, in groups
     carried = _Current.carried
     command = _command_name(arguments)
-    options: list[str] = []
-    # these commands accept the options that select a cluster, such as --node and --server
-    if command in _OF_CLUSTER:
-        options += carried.cluster
-        if command == "credentials":
-            options = [option for option in options if option != "--no-seeds"]  # it signs with the seeds
-    elif command in {"join", "backup restore-node"} and "--sudo" in carried.cluster:
-        options.append("--sudo")  # their own arguments name the nodes
-    elif command in {"backup inspect", "backup verify"}:
-        options += carried.backup
+    options = _options_that_select_target(command, carried)
     if "--ssh" in arguments:
         # --ssh is dropped from the arguments below. Add it here unless it is carried already, with --sudo if needed
         options += ssh_options(options)
@@ -183,6 +174,19 @@ def with_carried_options(arguments: Sequence[str]) -> tuple[str, ...]:
         options += carried.services
     other_arguments = [argument for argument in arguments if argument != "--ssh"]
     return (*other_arguments, *options)
+
+
+def _options_that_select_target(command: str, carried: Carried) -> list[str]:
+    """Return the options of the running call that make ``command`` work on the same cluster or the same backup."""
+    if command in _OF_CLUSTER:
+        if command == "credentials":
+            return [option for option in carried.cluster if option != "--no-seeds"]  # it signs with the seeds
+        return list(carried.cluster)  # such as --node and --server
+    if command in {"join", "backup restore-node"} and "--sudo" in carried.cluster:
+        return ["--sudo"]  # their own arguments name the nodes
+    if command in {"backup inspect", "backup verify"}:
+        return list(carried.backup)
+    return []
 
 
 def _command_name(arguments: Sequence[str]) -> str:

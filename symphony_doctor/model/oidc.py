@@ -14,6 +14,16 @@ def plain_issuer(issuer: str) -> str:
     return issuer.rpartition("://")[2].strip().rstrip("/").lower()
 
 
+def _is_web_address(url: str) -> bool:
+    """Tell whether a text is an HTTP or HTTPS URL with a host, a valid port if any, and no spaces or control codes."""
+    try:
+        parts = urlsplit(url)
+        can_be_dialled = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+    return can_be_dialled and url.isprintable() and " " not in url
+
+
 class Oidc(Struct, frozen=True):
     """The ``oidc`` block. A value is ``None`` if it is not set, is masked, or has another type than documented."""
 
@@ -33,13 +43,7 @@ class Oidc(Struct, frozen=True):
             return None
         written = self.issuer.value
         url = written if "://" in written else f"https://{written}"
-        try:
-            parts = urlsplit(url)
-            is_web_address = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
-        except ValueError:
-            return None
-        has_plain_characters = url.isprintable() and " " not in url
-        return url if is_web_address and has_plain_characters else None
+        return url if _is_web_address(url) else None
 
     @property
     def origin(self) -> str | None:

@@ -88,10 +88,15 @@ def pod_awaited_before(cluster: Cluster, name: str) -> str:
     pod_of_node = pod_name_of(cluster, node)
     if pod_of_node not in wanted_pods:
         return ""
-    pods = [other.pod.value for other in cluster.nodes if isinstance(other.pod, Seen)]
-    unready_pods = {pod.name for pod in pods if pod.is_ready is False}
+    unready_pods = _unready_pods(cluster)
     earlier_pods = wanted_pods[: wanted_pods.index(pod_of_node)]
     return next((pod for pod in earlier_pods if pod in unready_pods or pod not in stateful_set.pods), "")
+
+
+def _unready_pods(cluster: Cluster) -> set[str]:
+    """Return the names of the pods that are known not to be ready."""
+    pods = [node.pod.value for node in cluster.nodes if isinstance(node.pod, Seen)]
+    return {pod.name for pod in pods if pod.is_ready is False}
 
 
 def _labels_of(route: ConfiguredRoute) -> list[str]:
@@ -110,24 +115,35 @@ def misnamed_routes(stateful_set: StatefulSet, node: Node) -> Iterator[tuple[Con
     The DNS name of a pod is ``POD.SERVICE.NAMESPACE.svc...``, and can end after the Service. A route does not count if
     it resolves, or if another route has the right name of its pod.
     """
-    right_labels = [stateful_set.service_name, stateful_set.namespace]
-    routes_to_pods = []
-    correctly_named_pods = set()
-    for route in items_of(node.configured_routes):
-        # such as "nats-0", ["nats", "prod", "svc", ...]
-        pod, *domain = _labels_of(route)
-        # the route names a pod of this StatefulSet, with at least a Service
-        if domain and stateful_set.ordinal_of(pod) is not None:
-            routes_to_pods.append((route, pod, domain))
-            if domain[:2] == right_labels[: len(domain)]:
-                correctly_named_pods.add(pod)
+    routes_to_pods = list(_routes_to_pods(stateful_set, node))
+    correctly_named_pods = {pod for _, pod, domain in routes_to_pods if _is_domain_of(stateful_set, domain)}
     for route, pod, domain in routes_to_pods:
-        service_and_namespace = domain[:2]
         is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
-        # a name with another third label than "svc" is not a name of Kubernetes
-        is_in_cluster_domain = domain[2:3] in ([], ["svc"])
-        if is_unresolved and is_in_cluster_domain and pod not in correctly_named_pods:
+        if is_unresolved and _is_kubernetes_domain(domain) and pod not in correctly_named_pods:
+            service_and_namespace = domain[:2]
             yield route, ".".join(service_and_namespace)
+
+
+def _routes_to_pods(stateful_set: StatefulSet, node: Node) -> Iterator[tuple[ConfiguredRoute, str, list[str]]]:
+    """Yield each route of a node that names a pod of a StatefulSet with a domain, with the pod and the domain's labels.
+
+    For the host ``nats-0.nats.prod.svc``, these are ``nats-0`` and ``["nats", "prod", "svc"]``.
+    """
+    for route in items_of(node.configured_routes):
+        pod, *domain = _labels_of(route)
+        if domain and stateful_set.ordinal_of(pod) is not None:
+            yield route, pod, domain
+
+
+def _is_domain_of(stateful_set: StatefulSet, domain: list[str]) -> bool:
+    """Tell whether the labels of a domain are a StatefulSet's Service alone, or begin with Service and namespace."""
+    right_labels = [stateful_set.service_name, stateful_set.namespace]
+    return domain[:2] == right_labels[: len(domain)]
+
+
+def _is_kubernetes_domain(domain: list[str]) -> bool:
+    """Tell whether a domain can be ``SERVICE.NAMESPACE.svc...``: its third label, if it has one, is ``svc``."""
+    return domain[2:3] in ([], ["svc"])
 
 
 def why_no_route_resolves(cluster: Cluster, node: Node) -> str:

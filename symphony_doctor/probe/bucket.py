@@ -190,7 +190,13 @@ class Bucket:
         self._may_have_quota = not can_ask or quota >= 0
         max_stream_bytes = limits.memory_max_stream_bytes if is_in_memory else limits.storage_max_stream_bytes
         self.result = replace(self.result, storage="memory" if is_in_memory else "file")
-        # the settings of a key-value bucket with one value per key
+        return self._encode_config(max_stream_bytes)
+
+    def _encode_config(self, max_stream_bytes: int) -> bytes:
+        """Return the stream configuration of a key-value bucket with one value per key, as JSON.
+
+        ``max_stream_bytes`` is the account's limit for the size of one stream. It applies only if it is positive.
+        """
         config = {
             "name": self._stream,
             "description": DESCRIPTION,
@@ -258,7 +264,7 @@ class Bucket:
     async def _remove_leftover(self, client: Client, stream: str) -> ProbeStep:
         """Remove the bucket of another probe if it is abandoned. Return ``NOT_TRIED`` if it is left alone, or is gone.
 
-        It is abandoned if its probe has promised to reply while it runs and does not, or if it is older than any probe.
+        First ask the probe that owns the bucket whether it is still running. If it replies, the bucket stays.
         """
         subject = presence_subject(stream.removeprefix("KV_"))
         # a probe replies only to the usual inboxes
@@ -270,12 +276,7 @@ class Bucket:
         except StepError as error:
             is_gone = isinstance(error, _RefusedError) and error.code == Code.NO_STREAM
             return NOT_TRIED if is_gone else error.step
-        age = info.ts.timestamp() - info.created.timestamp() if info.ts and info.created else 0.0
-        # a probe makes its promise to reply with this key in the bucket's metadata
-        would_have_replied = can_ask_owner and _REPLIES in info.config.metadata
-        is_abandoned = would_have_replied or age > _ABANDONED_AFTER
-        is_made_by_probe = info.config.description == DESCRIPTION
-        if not (is_made_by_probe and is_abandoned):
+        if not _is_abandoned(info, was_owner_asked=can_ask_owner):
             return NOT_TRIED
         return await timed(self._delete(client, stream))
 
@@ -302,6 +303,18 @@ class Bucket:
             is_limit = code in _ACCOUNT_LIMITS or (code in _NO_SPACE and self._may_have_quota)
             raise _RefusedError(code, response.error.description, is_limit=is_limit)
         return response
+
+
+def _is_abandoned(info: _Response, *, was_owner_asked: bool) -> bool:
+    """Tell whether a stream, whose owner has not replied, is the bucket of a probe that no longer runs.
+
+    A probe can promise in the bucket's metadata to reply for as long as it runs. If it has promised that and was asked,
+    its silence is enough. Otherwise the bucket must be older than any running probe can be.
+    """
+    age = info.ts.timestamp() - info.created.timestamp() if info.ts and info.created else 0.0
+    would_have_replied = was_owner_asked and _REPLIES in info.config.metadata
+    is_made_by_probe = info.config.description == DESCRIPTION
+    return is_made_by_probe and (would_have_replied or age > _ABANDONED_AFTER)
 
 
 async def _is_answered(client: Client, subject: str) -> bool:

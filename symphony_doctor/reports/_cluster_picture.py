@@ -11,6 +11,7 @@ from symphony_doctor.model.overview import (
     FAULTY,
     Copy,
     CopyState,
+    Moment,
     MomentKind,
     NodeState,
     NodeView,
@@ -36,7 +37,6 @@ def node_rows(overview: Overview) -> Iterator[list[str]]:
 
     A single node has no column for routes, and a cluster without streams has no columns for them.
     """
-    routes = {frozenset((route.one, route.other)): route for route in overview.routes}
     placement_counts = Counter(stream.copies for stream in overview.streams)
     has_unknown_leader = any(stream.has_leader is None for stream in overview.streams)
     has_routes = len(overview.nodes) > 1
@@ -53,12 +53,18 @@ def node_rows(overview: Overview) -> Iterator[list[str]]:
         state = f"{node.state}, meta leader" if node.is_leader else str(node.state)
         row = [names[index], state]
         if has_routes:
-            peers = [other for other in overview.nodes if other is not node]
-            peer_routes = [routes.get(frozenset((node.name, peer.name))) for peer in peers]
-            row.append(_route_count([_is_connected(node, route) for route in peer_routes]))
+            row.append(_routes_cell(overview, node))
         if placement_counts:
             row += _stream_cells(placement_counts, node, index, has_unknown_leader=has_unknown_leader)
         yield row
+
+
+def _routes_cell(overview: Overview, node: NodeView) -> str:
+    """Return the cell of the table that counts the other nodes to which a node is connected."""
+    routes = {frozenset((route.one, route.other)): route for route in overview.routes}
+    peers = [other for other in overview.nodes if other is not node]
+    peer_routes = [routes.get(frozenset((node.name, peer.name))) for peer in peers]
+    return _route_count([_is_connected(node, route) for route in peer_routes])
 
 
 def _stream_cells(
@@ -142,31 +148,40 @@ def _route_notes(overview: Overview) -> Iterator[str]:
 def _moment_notes(overview: Overview, now: float) -> Iterator[str]:
     """Yield from the logs when the present faults began: a stop, a lost quorum, a route error.
 
-    Yield nothing if all nodes, streams and routes are healthy.
+    A moment is an event in the log of a node. Yield nothing if all nodes, streams and routes are healthy.
     """
     running_nodes = {node.name for node in overview.nodes if node.state is NodeState.UP}
-    is_healthy = (
-        len(running_nodes) == len(overview.nodes)
-        and not any(stream.is_faulty for stream in overview.streams)
-        and all(route.state is RouteState.OPEN for route in overview.routes)
-    )
-    if is_healthy:
+    if len(running_nodes) == len(overview.nodes) and _are_streams_and_routes_healthy(overview):
         return
-    quorum_reached_at = {
-        moment.node: moment.at or 0.0 for moment in overview.moments if moment.kind is MomentKind.QUORUM_REACHED
-    }
+    quorum_reached_at = _last_quorum_times(overview)
     for moment in overview.moments:
-        # a moment is an event in a log; it is over if the quorum or the routes were restored afterwards
-        if moment.at is None or moment.is_over:
-            continue
-        has_quorum_again = (
-            moment.kind is MomentKind.QUORUM_LOST and quorum_reached_at.get(moment.node, 0.0) >= moment.at
-        )
-        # a lost quorum and a route error last until something ends them
-        is_unresolved = moment.kind in _PERSISTENT_MOMENTS and not has_quorum_again
-        is_still_stopped = moment.kind is MomentKind.STOPPED and moment.node not in running_nodes
-        if is_unresolved or is_still_stopped:
+        if moment.at is not None and _still_lasts(moment, running_nodes, quorum_reached_at.get(moment.node, 0.0)):
             yield f"Log of {one_line(moment.node)}: {MOMENT_WORDS[moment.kind]} {ago(moment.at, now)}"
+
+
+def _are_streams_and_routes_healthy(overview: Overview) -> bool:
+    has_faulty_stream = any(stream.is_faulty for stream in overview.streams)
+    return not has_faulty_stream and all(route.state is RouteState.OPEN for route in overview.routes)
+
+
+def _last_quorum_times(overview: Overview) -> dict[str, float]:
+    """Return, by node, when its log reports that a quorum was reached."""
+    return {moment.node: moment.at or 0.0 for moment in overview.moments if moment.kind is MomentKind.QUORUM_REACHED}
+
+
+def _still_lasts(moment: Moment, running_nodes: set[str], quorum_reached_at: float) -> bool:
+    """Tell whether the fault that began with an event in a node's log still exists.
+
+    A stop lasts while the node is not running. A route error or a lost quorum lasts until it is marked as over. A lost
+    quorum has also ended if the node reached a quorum again afterwards, at ``quorum_reached_at``.
+    """
+    if moment.at is None or moment.is_over:
+        return False
+    if moment.kind is MomentKind.STOPPED:
+        return moment.node not in running_nodes
+    if moment.kind is MomentKind.QUORUM_LOST and quorum_reached_at >= moment.at:
+        return False
+    return moment.kind in _PERSISTENT_MOMENTS
 
 
 def _stream_notes(overview: Overview) -> Iterator[str]:
@@ -180,16 +195,20 @@ def _stream_notes(overview: Overview) -> Iterator[str]:
         yield f"{plural(len(overview.streams), 'stream')}, no missing leader or replica found{caveat}"
     else:
         yield f"{plural(len(overview.streams), 'stream')}, {len(faulty)} with a problem:"
-        name_counts = Counter(stream.stream for stream in faulty)
-        names_by_faults: dict[str, list[str]] = {}
-        for stream in faulty:
-            name = shorten(stream.stream, 40)
-            is_ambiguous = name_counts[stream.stream] > 1
-            if is_ambiguous:
-                name += f" of {shorten(stream.account_name or stream.account)}"
-            names_by_faults.setdefault(_describe_faults(stream, overview), []).append(name)
-        for faults, names in names_by_faults.items():
-            yield f"- {listing(names, len(names))}: {faults}"
+        yield from _fault_lines(faulty, overview)
+
+
+def _fault_lines(faulty: list[Placement], overview: Overview) -> Iterator[str]:
+    """Yield a line for each group of streams with the same faults. Streams that share a name get their account too."""
+    name_counts = Counter(stream.stream for stream in faulty)
+    names_by_faults: dict[str, list[str]] = {}
+    for stream in faulty:
+        name = shorten(stream.stream, 40)
+        if name_counts[stream.stream] > 1:
+            name += f" of {shorten(stream.account_name or stream.account)}"
+        names_by_faults.setdefault(_describe_faults(stream, overview), []).append(name)
+    for faults, names in names_by_faults.items():
+        yield f"- {listing(names, len(names))}: {faults}"
 
 
 def _describe_faults(stream: Placement, overview: Overview) -> str:

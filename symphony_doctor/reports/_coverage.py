@@ -33,7 +33,11 @@ def access_words(report: Report) -> str:
             return "Symphony account"
         file_name = one_line(_file_name(probe.source))
         return f"the user in {file_name}" if file_name else ""
+    return _describe_logins(report)
 
+
+def _describe_logins(report: Report) -> str:
+    """List the means by which the doctor has reached the servers, and say so if none was the system account."""
     successful = [access for access in report.access if access.failure is None]
     descriptions = [
         _MEANS_TEXTS[access.means].format(source=_file_name(access.source), account=access.account)
@@ -42,15 +46,19 @@ def access_words(report: Report) -> str:
     text = ", ".join(dict.fromkeys(descriptions))
     if any(access.means.is_system for access in successful):
         return one_line(text)
-    if not text:
-        # without any login, the source "info" means that a port has sent its greeting, and "nats" that a server has
-        # responded
-        was_port_reached = any("info" in node.sources for node in report.nodes)
-        # a bundle of an earlier release has the answers of servers, but does not record how they were obtained
-        has_unrecorded_login = any("nats" in node.sources for node in report.nodes)
-        if not was_port_reached or has_unrecorded_login:
-            return ""
+    if not text and not _has_only_greetings(report):
+        return ""
     return f"{one_line(text) or 'open ports only'}; no login to the system account"
+
+
+def _has_only_greetings(report: Report) -> bool:
+    """Tell whether some port has sent its greeting (source "info"), and no server has answered a request ("nats").
+
+    A bundle of an earlier release can have the answers of servers without recording the login that obtained them.
+    """
+    was_port_reached = any("info" in node.sources for node in report.nodes)
+    has_any_answer = any("nats" in node.sources for node in report.nodes)
+    return was_port_reached and not has_any_answer
 
 
 def _file_name(path: str) -> str:

@@ -44,6 +44,12 @@ def explain_check(check: Check, *, width: int = 80) -> str:
     heading = f"{one_line(check.code)} {one_line(check.name)} ({check.severity.word})"
     explanation = with_doctor_commands(printable(check.explanation))
     paragraphs = [_paragraph(text, columns) for text in explanation.strip("\n").split("\n\n")]
+    fact_lines = (_wrap(f"{label + ':':<13} {text}", columns, " " * 14) for label, text in _facts(check))
+    return "\n\n".join([heading, *paragraphs, "\n".join(fact_lines)])
+
+
+def _facts(check: Check) -> list[tuple[str, str]]:
+    """Return the label and the text of each line of metadata that ends the page of a check."""
     facts = [("Needs", needs_words(check) or "no specific data")]
     if check.parameters:
         facts.append(
@@ -55,8 +61,7 @@ def explain_check(check: Check, *, width: int = 80) -> str:
     if check.transient:
         facts.append(("Passes", TRANSIENT))
     facts.append(("Origin", one_line(check.origin) or "unknown"))
-    fact_lines = (_wrap(f"{label + ':':<13} {text}", columns, " " * 14) for label, text in facts)
-    return "\n\n".join([heading, *paragraphs, "\n".join(fact_lines)])
+    return facts
 
 
 def _paragraph(text: str, width: int) -> str:

@@ -38,21 +38,33 @@ def waiting_lines(
     transient = [problem for problem in problems if problem.code in transient_codes]
     persistent = [problem for problem in problems if problem.code in persistent_codes]
     others = [problem for problem in problems if problem.code not in transient_codes | persistent_codes]
-    summary = []
-    if transient:
-        summary.append(f"{plural(len(transient), 'problem')} expected while a cluster starts")
-    if others:
-        summary.append(f"{plural(len(others), 'problem')} that may pass")
-    if persistent:
-        summary.append(f"{plural(len(persistent), 'problem')} to repair")
-    if missing_evidence:
-        summary.append("missing data")
-    yield f"still waiting, at most {seconds_left:.0f} s: {', '.join(summary)}"
-    for group, outlook in ((persistent, _NEEDS_REPAIR), (others, _MAY_RESOLVE), (transient, _PASSES)):
-        yield from (f"  {finding_line(problem)}: {outlook}" for problem in group[:_MAX_LISTED])
-        if len(group) > _MAX_LISTED:
-            yield f"  and {len(group) - _MAX_LISTED} more: {outlook}"
+    summary = _summarize(len(transient), len(others), len(persistent), is_data_missing=bool(missing_evidence))
+    yield f"still waiting, at most {seconds_left:.0f} s: {summary}"
+    yield from _problem_lines(persistent, _NEEDS_REPAIR)
+    yield from _problem_lines(others, _MAY_RESOLVE)
+    yield from _problem_lines(transient, _PASSES)
     yield from (f"  missing: {reason}" for reason in missing_evidence[:_MAX_LISTED])
+
+
+def _summarize(transient_count: int, other_count: int, persistent_count: int, *, is_data_missing: bool) -> str:
+    """Count the problems that keep a cluster from being healthy, by whether waiting can help. Omit counts of 0."""
+    summary = []
+    if transient_count:
+        summary.append(f"{plural(transient_count, 'problem')} expected while a cluster starts")
+    if other_count:
+        summary.append(f"{plural(other_count, 'problem')} that may pass")
+    if persistent_count:
+        summary.append(f"{plural(persistent_count, 'problem')} to repair")
+    if is_data_missing:
+        summary.append("missing data")
+    return ", ".join(summary)
+
+
+def _problem_lines(problems: list[ReportedFinding], outlook: str) -> Iterator[str]:
+    """Yield a line for each of the first problems, and one that counts the rest. Each line ends with ``outlook``."""
+    yield from (f"  {finding_line(problem)}: {outlook}" for problem in problems[:_MAX_LISTED])
+    if len(problems) > _MAX_LISTED:
+        yield f"  and {len(problems) - _MAX_LISTED} more: {outlook}"
 
 
 def futile_line(report: Report) -> str:

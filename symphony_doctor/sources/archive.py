@@ -184,14 +184,7 @@ def _checked_files(unpacked: _BoundedReader, packed_size: int) -> Iterator[tuple
     # stream mode reads each byte once, in order, and within the limit
     archive = tarfile.open(fileobj=cast("IO[bytes]", unpacked), mode="r|")  # noqa: SIM115 - it holds nothing that must be closed
     for index, member in enumerate(archive):
-        if index >= _MAX_FILES:
-            raise BundleError(f"it contains more than {_MAX_FILES:,} files")
-        if index == 0 and member.name != MANIFEST:
-            raise BundleError(f"its first file is not {MANIFEST}. {_UNPACK_HINT}")
-        if not is_safe_name(member.name):
-            raise BundleError(f"it contains an unexpected file: {member.name[:60]!a}")
-        if member.type not in {tarfile.REGTYPE, tarfile.AREGTYPE} or member.issparse():
-            raise BundleError(f"{member.name} is not a regular file")
+        _refuse_unexpected_member(member, index)
         total_bytes += member.size
         if member.size > max_file_bytes:
             raise BundleError(f"{member.name} would unpack to more than {max_file_bytes:,} bytes")
@@ -206,6 +199,18 @@ def _checked_files(unpacked: _BoundedReader, packed_size: int) -> Iterator[tuple
     # allow for the blocks that end a tar archive
     unpacked.allow(2 * _MAX_HEADER_BYTES)
     _refuse_trailing_data(cast("IO[bytes]", archive.fileobj))
+
+
+def _refuse_unexpected_member(member: tarfile.TarInfo, index: int) -> None:
+    """Raise ``BundleError`` unless a member of a tar archive is a file that a bundle may have at position ``index``."""
+    if index >= _MAX_FILES:
+        raise BundleError(f"it contains more than {_MAX_FILES:,} files")
+    if index == 0 and member.name != MANIFEST:
+        raise BundleError(f"its first file is not {MANIFEST}. {_UNPACK_HINT}")
+    if not is_safe_name(member.name):
+        raise BundleError(f"it contains an unexpected file: {member.name[:60]!a}")
+    if member.type not in {tarfile.REGTYPE, tarfile.AREGTYPE} or member.issparse():
+        raise BundleError(f"{member.name} is not a regular file")
 
 
 def _size_limit(rule: tuple[int, int], packed_size: int) -> int:

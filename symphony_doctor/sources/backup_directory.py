@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -50,7 +51,15 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
         return Seen(Backups(where, exists=False), where)
     except OSError as error:
         return read_failure(error, where, "a directory")
+    return _read_folders(folders, where, deadline)
 
+
+def _read_folders(folders: Iterable[Path], where: str, deadline: Deadline) -> Evidence[Backups]:
+    """Read the manifest in each folder of the backup directory ``where``, and sort the backups into complete or not.
+
+    ``folders`` come newest first. Once half of the time is over, a folder is read only if it may be the first complete
+    backup. If permission to read such a folder is denied, it is unknown whether a complete backup exists.
+    """
     complete = list[BackupSummary]()
     unusable = list[BackupSummary]()
     best_by_stream: dict[tuple[str, str], _StreamInBackup] = {}
@@ -59,7 +68,7 @@ def _read(directory: Path, deadline: Deadline) -> Evidence[Backups]:
         has_incomplete_suffix = bool(folder.suffix)
         may_be_first_complete = not complete and not has_incomplete_suffix
         if not may_be_first_complete and deadline.remaining < deadline.seconds / 2:
-            continue  # the second half of the time is reserved for finding one complete backup
+            continue
         listed = describe(folder)
         # the folder has no readable manifest
         if listed.backup is None:
@@ -95,9 +104,7 @@ def _update_best_backups(
     The newest backup of a stream is the best, unless the stream is empty there because it has lost its messages.
     """
     started_at = manifest.started_at.timestamp()
-    name_counts = Counter(account.name for account in manifest.accounts)
-    # a name is recorded only if it identifies one account
-    unique_names = {account.id: account.name for account in manifest.accounts if name_counts[account.name] == 1}
+    unique_names = _unique_account_names(manifest)
     for stream in manifest.streams:
         newer = best_by_stream.get(stream.key)
         # the newer backup is empty, and retention does not explain why this older one has more
@@ -106,6 +113,12 @@ def _update_best_backups(
             account_name = unique_names.get(stream.account, "")
             backup = StreamBackup(*stream.key, account_name, str(folder), started_at)
             best_by_stream[stream.key] = _StreamInBackup(stream, backup)
+
+
+def _unique_account_names(manifest: Manifest) -> dict[str, str]:
+    """Return the names of a backup's accounts by ID, without the names that several accounts share."""
+    name_counts = Counter(account.name for account in manifest.accounts)
+    return {account.id: account.name for account in manifest.accounts if name_counts[account.name] == 1}
 
 
 def _is_denied(folder: Path) -> bool:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from symphony_doctor.model import timing
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.timeline import Absence, EventKind, Outage, Scope
-from symphony_doctor.timeline.absences import Witnesses
+from symphony_doctor.timeline.absences import StreamElection, Witnesses
 from symphony_doctor.timeline.log_clocks import NodeHistory
 
 SHORTEST: Final = timing.ELECTION_TIMEOUT_MIN
@@ -133,22 +133,27 @@ def _replaced_at(absence: Absence, peer_logs: Witnesses) -> float:
 
     An election counts if it took place within two election rounds of that start, and the absence has caused it.
     """
+    elections = peer_logs.elections_in(absence.at, absence.at + 2 * timing.ELECTION_ROUND)
+    return max((election.at for election in elections if _is_caused_by(election, absence)), default=absence.at)
+
+
+def _is_caused_by(election: StreamElection, absence: Absence) -> bool:
+    """Tell whether a stream has elected a leader because a node was absent.
+
+    If that node was the former leader, the election must be during the absence or the round after it. If the former
+    leader is unknown, the node must have ended suddenly, and another node must have won in the first round.
+    """
     # a server that is stopped hands its streams over, so only a sudden end leaves streams without a leader
     is_sudden = absence.cause.kind is not EventKind.STOPPED
-    election_times = []
-    for election in peer_logs.elections_in(absence.at, absence.at + 2 * timing.ELECTION_ROUND):
-        has_other_winner = election.winner != absence.node
-        if election.former_leader == absence.node:
-            is_during_absence = election.at < absence.until + timing.ELECTION_ROUND
-            # if the node has won again after an orderly stop, the stream was never left without a leader
-            is_caused = is_during_absence and (has_other_winner or is_sudden)
-        else:
-            # a stream whose former leader is unknown may have been led by this node
-            is_in_first_round = election.at - absence.at <= timing.ELECTION_ROUND
-            is_caused = not election.former_leader and is_sudden and has_other_winner and is_in_first_round
-        if is_caused:
-            election_times.append(election.at)
-    return max(election_times, default=absence.at)
+    has_other_winner = election.winner != absence.node
+    if election.former_leader == absence.node:
+        is_during_absence = election.at < absence.until + timing.ELECTION_ROUND
+        # if the node has won again after an orderly stop, the stream was never left without a leader
+        return is_during_absence and (has_other_winner or is_sudden)
+    if election.former_leader:
+        return False  # another node has led the stream
+    is_in_first_round = election.at - absence.at <= timing.ELECTION_ROUND
+    return is_sudden and has_other_winner and is_in_first_round
 
 
 def _without_overlaps(outages: Sequence[Outage]) -> Iterator[Outage]:

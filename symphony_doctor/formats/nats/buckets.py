@@ -131,10 +131,11 @@ class Bucket(Struct, frozen=True):
         if step:
             # the header Restored-By names the step, and replaces that of an earlier restore
             lines = [MARK + step.encode(), *(line for line in lines if not line.startswith(MARK))]
-        # a deleted key has a marker: KV-Operation with DEL or PURGE, or the server's own, which names no operation
+        # A deleted key has a marker. A client writes it as KV-Operation: DEL or PURGE. The server writes it as
+        # Nats-Marker-Reason, which names no operation and was dropped above, so it becomes a DEL
         marker = _DELETE_MARKER.search(stored)
         operation = marker[2] if marker else None
-        if marker and not operation:  # the server's own marker, Nats-Marker-Reason, was dropped above
+        if marker and not operation:
             lines.append(b"KV-Operation: DEL")
         if self.has_objects or operation == b"PURGE":  # the message replaces all earlier ones of its subject
             lines.append(b"Nats-Rollup: sub")

@@ -152,13 +152,7 @@ class _Labels:
             "middlewares": self.middlewares,
             "routers": {router: self._router(layer, router, name) for router in router_places},
         }
-        # the FILE:LINE of each label, for the reader's evidence. Of servers with one address, the first wins
-        places = dict(self.middleware_places)
-        places |= {("routers", router): where for router, where in router_places.items()}
-        places |= {("servers", server.address): server.where for server in reversed(servers)}
-
-        def locate(group: str, word: str) -> str:
-            return places.get((group, word), first_place)
+        locate = self._locator(router_places, servers)
 
         for pool in traefik.pools(section, layer, self.points, locate, redact):
             # if no server has a port, the pool ends up without servers
@@ -167,6 +161,20 @@ class _Labels:
                 for pool_server, server in zip(pool.servers, servers_with_port, strict=False)
             )
             yield replace(pool, servers=pool_servers, open_ended=open_ended)
+
+    def _locator(self, router_places: dict[str, str], servers: list[_Server]) -> Callable[[str, str], str]:
+        """Return a function that gives the ``FILE:LINE`` of the label for an item, such as ``("routers", "web")``.
+
+        If several servers have one address, it gives the place of the first. An unknown item gets the first server's.
+        """
+        places = dict(self.middleware_places)
+        places |= {("routers", router): where for router, where in router_places.items()}
+        places |= {("servers", server.address): server.where for server in reversed(servers)}
+
+        def locate(group: str, word: str) -> str:
+            return places.get((group, word), servers[0].where)
+
+        return locate
 
     def _router(self, layer: Layer, name: str, service: str) -> dict[str, object]:
         """Convert a router's labels to the structure of Traefik's configuration file."""
@@ -217,12 +225,10 @@ class _Labels:
     def _add_container(self, container: compose_file.Service) -> None:
         """Record the services and routers that a container's labels define, unless they disable Traefik."""
         labels = {name.lower(): value for name, value in container.labels}
-        enable_label = labels.get("traefik.enable")
-        has_traefik_labels = any(name.startswith("traefik.") for name in labels)
-        is_disabled = (enable_label or "true").lower() not in _TRUE
-        if not has_traefik_labels or is_disabled:
+        if not _is_meant_for_traefik(labels):
             return
-        why_unused = "it has no label traefik.enable=true" if enable_label is None and self.needs_enabling else ""
+        lacks_enable_label = self.needs_enabling and "traefik.enable" not in labels
+        why_unused = "it has no label traefik.enable=true" if lacks_enable_label else ""
         definitions = _definitions(container)
         # a container that defines nothing still gets an HTTP service and router
         used_layers = {layer for layer, _ in definitions} or {Layer.HTTP}
@@ -260,6 +266,13 @@ class _Labels:
         offset = self.text.find(word, heading.end() if heading else 0)
         line = self.text.count("\n", 0, offset) + 1 if offset >= 0 else 1
         return f"{self.path}:{line}"
+
+
+def _is_meant_for_traefik(labels: Mapping[str, str]) -> bool:
+    """Tell whether a container has any Traefik label, and does not turn Traefik off with ``traefik.enable``."""
+    has_traefik_labels = any(name.startswith("traefik.") for name in labels)
+    enable_label = labels.get("traefik.enable") or "true"
+    return has_traefik_labels and enable_label.lower() in _TRUE
 
 
 def _needs_enable_label(project: compose_file.Project) -> bool:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import EvidenceEntry, Severity
 from symphony_doctor.model.lookup import by_key
-from symphony_doctor.model.overview import NodeState, Overview
+from symphony_doctor.model.overview import NodeState, NodeView, Overview
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.reports._problems import (
     Problem,
@@ -202,21 +202,28 @@ def _since_text(problem: Problem, overview: Overview, now: float) -> str:
     # the roots are the problem's own findings, without those that they explain
     entries = chain.from_iterable(root.finding.evidence for root in problem.roots)
     evidence_places = {(entry.source, entry.where) for entry in entries}
-    # a moment is an event on a node, and only one from a log has a count of lines
-    logged_moments = [moment for moment in overview.moments if moment.count]
-    start_times = [
-        moment.at
-        for moment in logged_moments
-        if moment.at is not None and (moment.node, moment.where) in evidence_places
-    ]
-    if start_times:
+    if start_times := _times_of_log_lines(overview, evidence_places):
         return f"Since {ago(min(start_times), now)}"
 
-    affected_nodes = set(distinct_nodes(problem.roots))
-    down_nodes = [node for node in overview.nodes if node.name in affected_nodes and node.state is NodeState.DOWN]
-    # that a node is down belongs to this problem only if the evidence for both comes from the same place
-    lost_nodes = [node for node in down_nodes if (node.name, node.where) in evidence_places]
+    lost_nodes = _nodes_shown_down(problem, overview, evidence_places)
     contact_times = [node.heard_at for node in lost_nodes if node.heard_at is not None]
     if not contact_times:
         return ""
     return f"{listing(node.name for node in lost_nodes)} last contact {ago(max(contact_times), now)}"
+
+
+def _times_of_log_lines(overview: Overview, places: set[tuple[str, str]]) -> list[float]:
+    """Return the times of the logged events at ``places``, each of which is a node and a position in its log."""
+    # a moment is an event on a node, and only one from a log has a count of lines
+    logged_moments = [moment for moment in overview.moments if moment.count]
+    return [moment.at for moment in logged_moments if moment.at is not None and (moment.node, moment.where) in places]
+
+
+def _nodes_shown_down(problem: Problem, overview: Overview, evidence_places: set[tuple[str, str]]) -> list[NodeView]:
+    """Return the nodes of a problem that are down, if the evidence for that is also evidence for the problem.
+
+    ``evidence_places`` has the node and the place of each entry in the problem's evidence.
+    """
+    affected_nodes = set(distinct_nodes(problem.roots))
+    down_nodes = [node for node in overview.nodes if node.name in affected_nodes and node.state is NodeState.DOWN]
+    return [node for node in down_nodes if (node.name, node.where) in evidence_places]

@@ -272,11 +272,7 @@ class Docker(Struct, frozen=True):
         inspected = self._inspect(name)
         if isinstance(inspected, str):
             return DockerVolumes()
-        binds = {mount.destination: mount for mount in inspected.mounts if mount.type == "bind"}
-        # a read-only mount, or the mount of one file, cannot be replaced from inside the container
-        host_paths = {
-            path: mount.source for path, mount in binds.items() if not mount.is_writable or Path(mount.source).is_file()
-        }
+        host_paths = _binds_unchangeable_from_inside(inspected.mounts)
         if host_paths and not self.is_local:
             host_paths = {}  # they are paths on the daemon's machine
         return DockerVolumes(
@@ -373,6 +369,14 @@ class Docker(Struct, frozen=True):
         if "daemon" in errors or "connect" in errors:
             return f"{title}: the docker daemon does not respond, or this user has no access to it"
         return f"{title} failed with status {answer.status}"
+
+
+def _binds_unchangeable_from_inside(mounts: Iterable[_Mount]) -> dict[str, str]:
+    """Return the source of each bind mount that is read-only or a single file, by its path in the container."""
+    binds = {mount.destination: mount for mount in mounts if mount.type == "bind"}
+    return {
+        path: mount.source for path, mount in binds.items() if not mount.is_writable or Path(mount.source).is_file()
+    }
 
 
 def docker_of(environment: Mapping[str, str], *, offline: bool = False) -> Docker:

@@ -59,25 +59,16 @@ class MachineSearch:
         may be there: record it in ``denied``. Otherwise the configuration is really absent: record the directories in
         ``blank``, and try to infer the node's directory after all other nodes are known.
         """
-        machine = self._machine
         # the notes tell the user where the doctor has searched
         self.result.note("systemd units with symphony in their name or program")
         unconfigured_units = []
-        for unit in machine.remembered(units):
+        for unit in self._machine.remembered(units):
             self.result.note(f"directories in {unit.path}")
-            # each place is a directory, with the reason to look there
-            places = [
-                (machine.at(directory), f"{setting} of {unit.path.name}") for directory, setting in unit.directories
-            ]
-            unit_directories = [directory for directory, _ in places]
-            if unit.may_use_common_directory:
-                places += [(machine.at(usual), f"a common directory of {unit.path}") for usual in USUAL_DIRECTORIES]
+            places = self._places_of(unit)
             has_node = self._add_first_configured(places, unit.instance)
             if has_node or unit.is_job:
                 continue  # a job, such as a backup, needs no node of its own
-            working_directory = machine.at(unit.working_directory) if unit.working_directory else None
-            denied = self._likeliest_denied(unit_directories, working_directory)
-            if denied:
+            if denied := self._denied_directories_of(unit):
                 self.denied += [directory for directory in denied if directory not in self.denied]
             else:
                 self.blank += [directory for directory, _ in places if self._is_directory(directory)]
@@ -85,24 +76,30 @@ class MachineSearch:
         for unit in unconfigured_units:
             self._add_unconfigured_node(unit)
 
+    def _places_of(self, unit: SymphonyUnit) -> list[tuple[Path, str]]:
+        """Return the directories in which a unit may have its configuration, each with the reason to look there."""
+        machine = self._machine
+        places = [(machine.at(directory), f"{setting} of {unit.path.name}") for directory, setting in unit.directories]
+        if unit.may_use_common_directory:
+            places += [(machine.at(usual), f"a common directory of {unit.path}") for usual in USUAL_DIRECTORIES]
+        return places
+
+    def _denied_directories_of(self, unit: SymphonyUnit) -> list[Path]:
+        """Return the directories of a unit that this user cannot read, and that most likely have its configuration."""
+        machine = self._machine
+        directories = [machine.at(directory) for directory, _ in unit.directories]
+        working_directory = machine.at(unit.working_directory) if unit.working_directory else None
+        return self._likeliest_denied(directories, working_directory)
+
     def _add_unconfigured_node(self, unit: SymphonyUnit) -> None:
         """Add the node of a unit that leads to no configuration, on a host with other nodes.
 
         The node has lost its files, or the unit misspells their path. Its directory is taken to be beside that of
-        another node, and named like the unit's working directory. The unit of a former node is skipped: it is disabled,
-        or has no data.
+        another node, and named like the unit's working directory.
         """
-        machine = self._machine
-        services = [other for other in machine.remembered(units) if not other.is_job]
-        # a disabled unit suggests a former node only if other units on this host are enabled
-        is_retired = unit.is_masked or (not unit.is_enabled and any(other.is_enabled for other in services))
-        if is_retired or not is_server(unit.program) or not unit.working_directory:
-            return
-        working_directory = machine.at(unit.working_directory)
-        # the data in a working directory of several units can belong to another of them
-        is_shared = sum(other.working_directory == unit.working_directory for other in services) > 1
-        if is_shared or not has_data(working_directory, machine.files):
-            return  # no data shows that this unit is a node
+        working_directory = self._working_directory_with_data(unit)
+        if working_directory is None:
+            return  # nothing shows that this unit is still a node
         node_directories = [found.node.directory for found in self.result.found]
         # for a node in /opt/node1 and the working directory /data/node2, try /opt/node2
         for neighbor in node_directories:
@@ -111,6 +108,20 @@ class MachineSearch:
                 why = f"named like WorkingDirectory of {unit.path}"
                 self.result.found.append(FoundNode(NodeDirectory(directory, unit.instance), why))
                 return
+
+    def _working_directory_with_data(self, unit: SymphonyUnit) -> Path | None:
+        """Return the working directory of a unit that runs a server, if it contains data of that unit; else ``None``.
+
+        A retired unit does not count. Neither does a directory that several units use, because its data can belong to
+        another of them.
+        """
+        machine = self._machine
+        services = [other for other in machine.remembered(units) if not other.is_job]
+        if _is_retired(unit, services) or not is_server(unit.program) or not unit.working_directory:
+            return None
+        working_directory = machine.at(unit.working_directory)
+        is_shared = sum(other.working_directory == unit.working_directory for other in services) > 1
+        return working_directory if not is_shared and has_data(working_directory, machine.files) else None
 
     def _search_processes(self) -> None:
         """Add the node of each running Symphony process: the first of its directories that has a configuration.
@@ -167,6 +178,11 @@ class MachineSearch:
     def _is_denied(self, directory: Path) -> bool:
         content = self._machine.files.read_file(directory / FILES[0], CONFIG_LIMIT)
         return isinstance(content, Missing) and content.state is State.DENIED
+
+
+def _is_retired(unit: SymphonyUnit, services: list[SymphonyUnit]) -> bool:
+    """Tell whether a unit is that of a former node: it is masked, or disabled while other ``services`` are enabled."""
+    return unit.is_masked or (not unit.is_enabled and any(other.is_enabled for other in services))
 
 
 def node_directories_on(machine: Machine, likely: Sequence[Path]) -> list[Path]:

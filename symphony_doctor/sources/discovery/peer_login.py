@@ -36,15 +36,21 @@ async def with_configured_login(
     named_settings, peer_settings = await asyncio.gather(
         _settings(named, environment, seconds), _settings(peer, environment, seconds)
     )
-    user = named_settings.get("user", "")
-    has_default_user = peer.user is None and peer_settings.get("user") == _local_user(named, environment)
-    if has_default_user and user != peer_settings["user"] and is_user_name(user):
-        peer = replace(peer, user=user)
-    port = named_settings.get("port", "")
-    has_default_port = peer.port is None and peer_settings.get("port") == str(_DEFAULT_PORT)
-    if has_default_port and port.isdecimal() and int(port) != _DEFAULT_PORT:
-        peer = replace(peer, port=int(port))
+    if peer.user is None and peer_settings.get("user") == _local_user(named, environment):
+        peer = _with_user(peer, named_settings.get("user", ""), default_user=peer_settings["user"])
+    if peer.port is None and peer_settings.get("port") == str(_DEFAULT_PORT):
+        peer = _with_port(peer, named_settings.get("port", ""))
     return peer
+
+
+def _with_user(host: SshHost, user: str, default_user: str) -> SshHost:
+    """Return a host with this SSH user, unless the name is invalid or ssh would use it anyway."""
+    return replace(host, user=user) if user != default_user and is_user_name(user) else host
+
+
+def _with_port(host: SshHost, port: str) -> SshHost:
+    """Return a host with this SSH port, unless the port is not a number or is the default."""
+    return replace(host, port=int(port)) if port.isdecimal() and int(port) != _DEFAULT_PORT else host
 
 
 async def _settings(host: SshHost, environment: Mapping[str, str], seconds: float) -> dict[str, str]:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import nullcontext
 from functools import partial
+from itertools import chain
 from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
@@ -159,8 +160,8 @@ class Inquiry:
             wait_for_relayed = partial(asyncio.gather, *relayed_queries)
             await do("other servers", "connecting through known servers", seconds, wait_for_relayed, lambda _: [])
 
-        # If the accounts could be looked up one by one, every resolver has them, and no listing is needed. Otherwise
-        # the postponed request for all JWTs (the pack) begins
+        # In a cluster with many accounts, the resolvers have not been asked yet. If lookups show that all of them have
+        # the same JWTs, none needs to list its accounts. Otherwise, request all JWTs (the pack) from one resolver now
         common_jwts = await do("resolvers", "looking up accounts", seconds, self._common_jwts, lambda _: None)
         if common_jwts is not None:
             common_accounts = Seen(frozenset(common_jwts), _LOOKUPS, read_at=time.time())
@@ -256,12 +257,7 @@ class Inquiry:
         ]
         if not self._has_many_accounts or not server_ids or not connections_to_all:
             return None
-        reported_accounts = set[str]()
-        for answers in self._answers.values():
-            if isinstance(answers.server, Seen) and answers.server.value.system_account:
-                reported_accounts.add(answers.server.value.system_account)
-            if isinstance(answers.jetstream, Seen):
-                reported_accounts.update(answers.jetstream.value.accounts)
+        reported_accounts = _reported_accounts(self._answers.values())
         seconds = reply_seconds(self._extended_seconds)
         survey = ResolverSurvey(connections_to_all[0], len(server_ids), self._reading, seconds)
         # the survey takes the JWTs from the disks or looks them up, and compares their digest with that of the
@@ -321,27 +317,15 @@ class Inquiry:
         ``accounts`` has the accounts that each resolver lists, by server id.
         """
         resolved_accounts = _in_any_resolver(accounts)
-        # only a complete report shows that a server has no stream of an account
-        streams_by_server = {
-            server_id: answers.jetstream.value.streams
-            for server_id, answers in self._answers.items()
-            if isinstance(answers.jetstream, Seen) and answers.jetstream.lacking is None
-        }
-        # the accounts with a stream that has at least as many replicas as there are such servers
-        expected_everywhere = set[str]()
-        for streams in streams_by_server.values():
-            expected_everywhere.update(
-                stream.account for stream in streams if stream.config.num_replicas >= len(streams_by_server)
-            )
+        streamless_by_server = _accounts_missing_their_streams(self._answers)
         deadline = Deadline.after(1.0)
         for server_id, answers in self._answers.items():
             listing = accounts.get(server_id)
             if not isinstance(listing, Seen) or isinstance(answers.server, Missing):
                 continue
-            suspects = resolved_accounts - listing.value
-            if server_id in streams_by_server:
-                accounts_with_streams = {stream.account for stream in streams_by_server[server_id]}
-                suspects |= (resolved_accounts & expected_everywhere) - accounts_with_streams
+            not_in_own_resolver = resolved_accounts - listing.value
+            without_streams = resolved_accounts & streamless_by_server.get(server_id, set())
+            suspects = not_in_own_resolver | without_streams
             server = answers.server.value
             tokens = await deleted_claims(self._connection_to(server_id), server, suspects, self._reading, deadline)
             with_tokens = replace(answers.server, value=replace(server, deleted_accounts=tokens))
@@ -398,16 +382,11 @@ class Inquiry:
                 led_streams[server_id] = _led_streams(answers.server.value, answers.jetstream.value)
                 busy_accounts.update(account for account, _ in answers.server.value.account_connections or ())
 
-        # the command can name an account by its key or its name. ``or None`` keeps a JWT without a name from matching
-        # when no account is named
-        selected_tokens = tuple(
-            token for token in tokens if self._reading.account in {token.subject, token.name or None}
-        )
+        selected_tokens = _tokens_of_account(tokens, self._reading.account)
         if selected_tokens:
             tokens = selected_tokens
             busy_accounts = {token.subject for token in selected_tokens}
-            for server_id, streams in led_streams.items():
-                led_streams[server_id] = [stream for stream in streams if stream.account in busy_accounts]
+            led_streams = _only_of_accounts(led_streams, busy_accounts)
 
         async def add_to_server(server_id: str) -> None:
             """Request one server's imports and subscriptions, and store the results in its answers."""
@@ -601,6 +580,52 @@ def _in_any_resolver(accounts: _ResolverAccounts) -> frozenset[str]:
     """Return the accounts that at least one resolver has listed."""
     listings = [listing.value for listing in accounts.values() if isinstance(listing, Seen)]
     return frozenset[str]().union(*listings)
+
+
+def _reported_accounts(all_answers: Iterable[ServerAnswers]) -> set[str]:
+    """Return the accounts that the servers have named: their system account, and the accounts with JetStream."""
+    accounts = set[str]()
+    for answers in all_answers:
+        if isinstance(answers.server, Seen) and answers.server.value.system_account:
+            accounts.add(answers.server.value.system_account)
+        if isinstance(answers.jetstream, Seen):
+            accounts.update(answers.jetstream.value.accounts)
+    return accounts
+
+
+def _accounts_missing_their_streams(answers_by_id: dict[str, ServerAnswers]) -> dict[str, set[str]]:
+    """Return, by server id, the accounts of which the server reports no stream, although it should have a replica.
+
+    Only the servers with a complete report of their streams count. If there are three of those, each should have a
+    replica of every stream with three or more replicas.
+    """
+    streams_by_server = {
+        server_id: answers.jetstream.value.streams
+        for server_id, answers in answers_by_id.items()
+        if isinstance(answers.jetstream, Seen) and answers.jetstream.lacking is None
+    }
+    all_streams = chain.from_iterable(streams_by_server.values())
+    server_count = len(streams_by_server)
+    expected_everywhere = {stream.account for stream in all_streams if stream.config.num_replicas >= server_count}
+    missing_by_server = {}
+    for server_id, streams in streams_by_server.items():
+        missing_by_server[server_id] = expected_everywhere - {stream.account for stream in streams}
+    return missing_by_server
+
+
+def _tokens_of_account(tokens: Iterable[Token], account: str | None) -> tuple[Token, ...]:
+    """Return the JWTs of the account that a command names by its key or its name."""
+    # ``or None`` keeps a JWT without a name from matching an empty ``account``
+    return tuple(token for token in tokens if account in {token.subject, token.name or None})
+
+
+def _only_of_accounts(
+    streams_by_server: dict[str, list[StreamState]], accounts: set[str]
+) -> dict[str, list[StreamState]]:
+    selected = {}
+    for server_id, streams in streams_by_server.items():
+        selected[server_id] = [stream for stream in streams if stream.account in accounts]
+    return selected
 
 
 def _led_streams(server: Server, jetstream: JetStream) -> list[StreamState]:

@@ -9,6 +9,7 @@ import stat
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 
 from msgspec import Struct, field
@@ -61,9 +62,8 @@ class Tls(Struct, frozen=True):
         provided that they can be loaded.
         """
         tls_blocks = [config.client_tls for config in configs if config.client_tls is not None]
-        local_files: list[Path] = []
-        for block in tls_blocks:
-            local_files += [Path(path) for path in (block.certificate, block.authorities) if path]
+        paths = chain.from_iterable((block.certificate, block.authorities) for block in tls_blocks)
+        local_files = [Path(path) for path in paths if path]
         # the PEM contents of the certificates that this command has read on other hosts and in pods
         remote_contents = tuple(sorted(set(remote_certificates().values())))
         trusting_nodes = replace(self, of_nodes=tuple(local_files), of_remote_nodes=remote_contents)
@@ -72,12 +72,7 @@ class Tls(Struct, frozen=True):
             return trusting_nodes
         # routes use the same certificate as their client certificate
         as_node = replace(trusting_nodes, certificate=Path(block_with_key.certificate), key=Path(block_with_key.key))
-        try:
-            # called only to see whether OpenSSL can load the certificate and the key
-            as_node.context()
-        except InputError:
-            return trusting_nodes
-        return as_node
+        return as_node if _can_be_loaded(as_node) else trusting_nodes
 
     def context(self, address: str = "") -> ssl.SSLContext:
         """Return an SSL context that verifies the server. Raises ``InputError``, which names the file."""
@@ -87,6 +82,15 @@ class Tls(Struct, frozen=True):
         is_local_node = bool(self.of_nodes or self.of_remote_nodes) and host in LOOPBACK_HOSTS
         checks_name = address not in self.forwarded and not is_local_node
         return _cached_context(replace(self, forwarded=frozenset()), modification_times, checks_name=checks_name)
+
+
+def _can_be_loaded(tls: Tls) -> bool:
+    """Tell whether OpenSSL can load the certificates and the key."""
+    try:
+        tls.context()
+    except InputError:
+        return False
+    return True
 
 
 def _modified_at(path: Path | None) -> int:
@@ -110,11 +114,7 @@ def _cached_context(tls: Tls, _modification_times: tuple[int, ...], *, checks_na
     context.check_hostname = checks_name
     # also trust the certificates of the nodes, unless the user has given a CA file, which is then the only one
     if tls.authority is None:
-        local_files = [read_text(path, _LIMIT) for path in tls.of_nodes]
-        local_contents = [file.value for file in local_files if isinstance(file, Seen)]
-        for certificates in (*local_contents, *tls.of_remote_nodes):
-            with suppress(OSError, ValueError):  # checks report a file that cannot be used
-                context.load_verify_locations(cadata=certificates.decode("ascii", "ignore"))
+        _trust_nodes(context, tls)
     if tls.certificate is not None:
         try:
             # the empty password keeps OpenSSL from prompting for that of an encrypted key
@@ -122,6 +122,15 @@ def _cached_context(tls: Tls, _modification_times: tuple[int, ...], *, checks_na
         except (OSError, ValueError) as error:
             raise InputError(_why_unusable(tls.certificate, tls.key, error)) from None
     return context
+
+
+def _trust_nodes(context: ssl.SSLContext, tls: Tls) -> None:
+    """Make an SSL context trust the certificates of the local and remote nodes. Skip those that cannot be loaded."""
+    local_files = [read_text(path, _LIMIT) for path in tls.of_nodes]
+    local_contents = [file.value for file in local_files if isinstance(file, Seen)]
+    for certificates in (*local_contents, *tls.of_remote_nodes):
+        with suppress(OSError, ValueError):  # checks report a file that cannot be used
+            context.load_verify_locations(cadata=certificates.decode("ascii", "ignore"))
 
 
 class Credentials(Struct, frozen=True):

@@ -251,8 +251,6 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
     """Convert VARZ to a ``Server``. ``asked_at`` and ``answered_at`` are Unix seconds on the local clock."""
     decoded_jwts = map(read_token, varz.trusted_operators_jwt)
     operators = tuple(token for token in decoded_jwts if isinstance(token, Token))
-    claimed_keys = [claim.get("sub") for claim in varz.trusted_operators_claim]
-    operator_keys = [operator.subject for operator in operators] + [key for key in claimed_keys if isinstance(key, str)]
     jetstream = varz.jetstream or _VarzJetStream()
     jetstream_config = jetstream.config or {}
     return Server(
@@ -267,7 +265,7 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         client_port=varz.port,
         jetstream=bool(jetstream_config),
         operators=operators,
-        operator_keys=tuple(dict.fromkeys(operator_keys)),
+        operator_keys=_operator_keys(varz, operators),
         system_account=varz.system_account or None,
         started_at=varz.start.timestamp(),
         config_loaded_at=varz.config_load_time.timestamp(),
@@ -289,6 +287,13 @@ def server(varz: Varz, read_token: Callable[[str], Token | Flaw], asked_at: floa
         gateways=_gateways(varz.gateway),
         jetstream_limits=_jetstream_limits(varz.jetstream),
     )
+
+
+def _operator_keys(varz: Varz, operators: tuple[Token, ...]) -> tuple[str, ...]:
+    """Return the distinct keys of the trusted operators: from their decoded JWTs, then from the claims in VARZ."""
+    claimed_keys = [claim.get("sub") for claim in varz.trusted_operators_claim]
+    keys = [operator.subject for operator in operators] + [key for key in claimed_keys if isinstance(key, str)]
+    return tuple(dict.fromkeys(keys))
 
 
 def _jetstream_limits(jetstream: _VarzJetStream | None) -> tuple[tuple[str, int], ...]:

@@ -251,7 +251,7 @@ async def fetch_pack(connection: Connection, reading: Reading, deadline: Deadlin
         return ResolverPack(
             Missing.of(Reason.TIMED_OUT, "CLAIMS.PACK", "while reading the account JWTs from the resolvers")
         )
-    # None was a timeout. An empty pack means that the offered JWTs match, so they stay the result
+    # an empty pack means that the resolver has exactly the offered JWTs, so they stay the result
     if pack:
         tokens_by_digest = {
             sha256(text).digest(): reading.token(text.decode("ascii", "replace")) for text in pack.values()
@@ -276,10 +276,17 @@ async def complete_pack(
         return pack
     packed_accounts = {token.subject for token in pack.tokens.value}
     missing_accounts = sorted(filter(is_account_key, set(listed) - packed_accounts))[:UNRESOLVED]
-    # Every resolver replies, with empty bytes if it lacks the JWT. So ``any`` is the stop condition: the last reply is
-    # the JWT, if a resolver has it
-    lookups = (connection.gather(LOOKUP.format(account), any, Deadline.after(1.0)) for account in missing_accounts)
+    further_tokens = await _look_up_jwts(missing_accounts, connection, reading)
+    return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *further_tokens)))
+
+
+async def _look_up_jwts(accounts: list[str], connection: Connection, reading: Reading) -> list[Token]:
+    """Ask all resolvers for the JWT of each account, for at most a second, and return the JWTs that they have.
+
+    Every resolver replies, with empty bytes if it lacks the JWT. Replies are collected until ``any`` of them is not
+    empty, so the last reply is the JWT if some resolver has it.
+    """
+    lookups = (connection.gather(LOOKUP.format(account), any, Deadline.after(1.0)) for account in accounts)
     last_replies = [replies[-1] for replies in await asyncio.gather(*lookups) if replies]
     decoded = [reading.token(reply.decode("ascii", "replace")) for reply in last_replies]
-    further_tokens = [token for token in decoded if isinstance(token, Token) and token.subject in missing_accounts]
-    return ResolverPack(replace(pack.tokens, value=(*pack.tokens.value, *further_tokens)))
+    return [token for token in decoded if isinstance(token, Token) and token.subject in accounts]

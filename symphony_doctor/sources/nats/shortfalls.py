@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -71,35 +72,42 @@ async def with_shortfalls(
 def _streams_to_read(servers: tuple[JetStream, ...]) -> dict[str, set[str]]:
     """Return the replicated interest streams and work queues that have unacknowledged messages, by account.
 
-    Only a few accounts can be read. Those are chosen whose replicas differ most in the number of removed messages. An
-    account with too many consumers is omitted.
-
-    A replica that has removed more messages than the others may have lost some that no consumer has acknowledged. JSZ
-    cannot select a single stream, so each read returns all consumers of an account.
+    Only a few accounts can be read, so those come first whose replicas differ most in the number of removed messages.
+    JSZ cannot select a single stream and returns all consumers of an account, so one with too many is omitted.
     """
-    consumers: list[Consumer] = []
-    for server in servers:
-        consumers += server.consumers
+    consumers = list(chain.from_iterable(server.consumers for server in servers))
     consumers_per_account = Counter(consumer.account for consumer in consumers)
-    with_backlog = {
-        (consumer.account, consumer.stream) for consumer in consumers if consumer.waiting or consumer.unacknowledged
-    }
-
-    # by account and stream: the number of messages that each replica has removed
-    removed_counts: dict[tuple[str, str], list[int]] = defaultdict(list)
-    for server in servers:
-        for replica in server.streams:
-            key = (replica.account, replica.config.name)
-            if key in with_backlog and retention.removes_acknowledged(replica.config):
-                removed_counts[key].append(replica.last_sequence - replica.messages)
-    spreads = {key: max(counts) - min(counts) for key, counts in removed_counts.items() if len(counts) > 1}
-
+    spreads = _spreads_of_removed_messages(servers, _streams_with_backlog(consumers))
     streams_by_account: dict[str, set[str]] = {}
     for account, stream in sorted(spreads, key=lambda key: -spreads[key]):
         has_room = account in streams_by_account or len(streams_by_account) < MAX_ACCOUNTS
         if has_room and consumers_per_account[account] <= MAX_CONSUMERS:
             streams_by_account.setdefault(account, set()).add(stream)
     return streams_by_account
+
+
+def _streams_with_backlog(consumers: Iterable[Consumer]) -> set[tuple[str, str]]:
+    """Return the account and name of each stream with messages that a consumer has not received or acknowledged."""
+    return {
+        (consumer.account, consumer.stream) for consumer in consumers if consumer.waiting or consumer.unacknowledged
+    }
+
+
+def _spreads_of_removed_messages(
+    servers: tuple[JetStream, ...], streams: set[tuple[str, str]]
+) -> dict[tuple[str, str], int]:
+    """Return by how many removed messages the replicas of each replicated interest stream or work queue differ.
+
+    Only the ``streams``, given by account and name, are considered. If three replicas have removed 10, 10 and 14
+    messages, the spread is 4: the third may have lost messages that no consumer has acknowledged.
+    """
+    removed_counts: dict[tuple[str, str], list[int]] = defaultdict(list)
+    for server in servers:
+        for replica in server.streams:
+            key = (replica.account, replica.config.name)
+            if key in streams and retention.removes_acknowledged(replica.config):
+                removed_counts[key].append(replica.last_sequence - replica.messages)
+    return {key: max(counts) - min(counts) for key, counts in removed_counts.items() if len(counts) > 1}
 
 
 async def _measure(

@@ -129,6 +129,10 @@ class RemoteFiles(FileSystem):
         is_readable_file = status.kind == "f" and status.readable
         if not is_readable_file:
             return self._failure(status, where, "a file")
+        return self._cached_content(key, where, limit)
+
+    def _cached_content(self, key: str, where: str, limit: int) -> Evidence[bytes]:
+        """Return the fetched content of the readable file at ``key``, unless it is larger than ``limit`` bytes."""
         content = self.facts.contents.get(key)
         # the host omits a file that is too large, so ask for its size ("S")
         size = len(content) if content is not None else self._fact("S", key, self.facts.sizes)
@@ -524,15 +528,8 @@ class RemoteFiles(FileSystem):
         and links become known when their directory is listed. As root, the path's first entry below the node directory
         is checked even without a listing.
         """
-        node_prefix = f"{self.directory}/"
-        if self.by_root and key.startswith(node_prefix):
-            first_name, _, _ = key.removeprefix(node_prefix).partition("/")
-            first_entry = node_prefix + first_name
-            # "P" asks the host for the status of a path; the result is None until it has answered
-            status = self._status("P", first_entry)
-            if status is not None and status.link:
-                # this records an untrusted link in ``_untrusted_links``, where the loop below finds it
-                self._check_link(first_entry)
+        if self.by_root:
+            self._check_first_entry(key)
         if not self._untrusted_links and not self._listed_links:
             return None
         parts = key.split("/")
@@ -542,6 +539,21 @@ class RemoteFiles(FileSystem):
             if target:
                 return target
         return None
+
+    def _check_first_entry(self, key: str) -> None:
+        """Record in ``_untrusted_links`` if a path leaves the node directory through an untrusted link directly in it.
+
+        For the path ``NODE/storage/jetstream``, the entry ``NODE/storage`` is checked.
+        """
+        node_prefix = f"{self.directory}/"
+        if not key.startswith(node_prefix):
+            return
+        first_name, _, _ = key.removeprefix(node_prefix).partition("/")
+        first_entry = node_prefix + first_name
+        # "P" asks the host for the status of a path; the result is None until it has answered
+        status = self._status("P", first_entry)
+        if status is not None and status.link:
+            self._check_link(first_entry)
 
     def _failure(self, status: Status, where: str, expected: str) -> Missing:
         """Return why a path with this status cannot be read as the ``expected`` type, such as ``a file``."""

@@ -121,20 +121,39 @@ async def unlock_sudo(
     may_ask = may_ask and has_terminal()
     if not may_ask and not accepted_passwords:
         return False  # there is no password to try
-    ssh_hosts = (host for host in hosts if isinstance(host, SshHost))
-    sudo_hosts = {host.url: host for host in ssh_hosts if host.sudo and not host.is_unasked}
-    # ``refusal`` is set after a wrong or empty answer, which ends all prompts
-    if may_ask and not _hosts.refusal:
-        # these hosts have rejected only the password of another host, so their own can still be asked for
-        for url in sudo_hosts.keys() & _hosts.with_own_password:
-            _hosts.failures.pop(url, None)
+    sudo_hosts = _hosts_with_sudo(hosts)
+    if may_ask:
+        _forget_rejections_of_reused_password(sudo_hosts)
     unsettled = [host for host in sudo_hosts.values() if not _hosts.is_settled(host)]
+    await _find_needed_passwords(unsettled, environment, seconds, may_ask=may_ask)
+    return any(host.url in _hosts.passwords for host in unsettled)
+
+
+def _hosts_with_sudo(hosts: Iterable[RemoteHost | None]) -> dict[str, SshHost]:
+    """Return the SSH hosts that are read with sudo, by URL, except those for which the user has not asked for SSH."""
+    ssh_hosts = (host for host in hosts if isinstance(host, SshHost))
+    return {host.url: host for host in ssh_hosts if host.sudo and not host.is_unasked}
+
+
+def _forget_rejections_of_reused_password(urls: Iterable[str]) -> None:
+    """Forget the failures of the hosts that have rejected only another host's password, so that theirs is asked for.
+
+    The failures stay if the user has given a wrong or empty answer (``_hosts.refusal``), which ends all prompts.
+    """
+    if not _hosts.refusal:
+        for url in _hosts.with_own_password.intersection(urls):
+            _hosts.failures.pop(url, None)
+
+
+async def _find_needed_passwords(
+    unsettled: list[SshHost], environment: Mapping[str, str], seconds: float, *, may_ask: bool
+) -> None:
+    """Test on all ``unsettled`` hosts at once whether sudo needs a password, and then find it for each that does."""
     password_needs = await asyncio.gather(*(_needs_password(host, environment, seconds) for host in unsettled))
     # one host after the other, and without a switch of tasks: a wrong password must reach only one of them
     for host, needs_password in zip(unsettled, password_needs, strict=True):
         if needs_password and not _hosts.is_settled(host):
             _find_password(host, environment, may_ask=may_ask)
-    return any(host.url in _hosts.passwords for host in unsettled)
 
 
 async def _needs_password(host: SshHost, environment: Mapping[str, str], seconds: float) -> bool:
@@ -181,10 +200,16 @@ def _find_password(host: SshHost, environment: Mapping[str, str], *, may_ask: bo
     if _hosts.refusal:
         _hosts.failures.setdefault(host.url, _hosts.refusal)
         return
-    if not may_ask:
-        return
+    if may_ask:
+        _ask_for_password(host, user, environment)
 
-    # the host gets its own question now
+
+def _ask_for_password(host: SshHost, user: str, environment: Mapping[str, str]) -> None:
+    """Ask at the terminal for the sudo password of a user on a host, and try it there.
+
+    An accepted password is kept for the other hosts. An empty or rejected one sets ``_hosts.refusal``, which ends the
+    prompts and attempts for all hosts.
+    """
     _hosts.with_own_password.discard(host.url)
     password = ask_password(f"{user} on {host.host}")
     if not password:

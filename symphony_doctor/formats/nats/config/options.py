@@ -19,7 +19,7 @@ from symphony_doctor.formats.nats.config.option_kinds import (
     routes,
     scalar,
 )
-from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, has_unknown, one_or_many
+from symphony_doctor.formats.nats.config.tree import Array, Entry, Map, Scalar, Unknown, Value, has_unknown, one_or_many
 from symphony_doctor.formats.position import Position
 from symphony_doctor.formats.secrets.harmless import is_key_name
 
@@ -91,6 +91,15 @@ def _check_entry(entry: Entry, name: str, kind: Kind, inner_kinds: Mapping[str, 
     # the server accepts a duration without a unit, so that is only a warning
     if kind in DURATIONS and isinstance(scalar(value), int):
         yield Problem(value.position, f"{name}: expected a duration with a unit, such as 10s", warning=True)
+    yield from _check_contents(value, name, kind, inner_kinds)
+
+
+def _check_contents(value: Value, name: str, kind: Kind, inner_kinds: Mapping[str, Kind] | None) -> Iterator[Problem]:
+    """Yield the problems inside the block or list that is the value of the option ``name``.
+
+    ``kind`` is the validator that has accepted the value as a whole. ``inner_kinds`` has the validators for the keys of
+    a nested block; without them, that block is not checked.
+    """
     # accounts, resolver_preload and the resolver have validators of their own
     if isinstance(value, Map) and name in _SPECIAL_BLOCKS:
         yield from _SPECIAL_BLOCKS[name](value)

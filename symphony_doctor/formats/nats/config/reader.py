@@ -188,8 +188,8 @@ class _Reader:
 
         If it is unset or invalid, return ``Unknown`` with ``keep_unknown``, and otherwise raise ``FormatError``.
         """
-        # A password that begins with a dollar sign is read as a variable, unless it is in quotes. So messages show only
-        # a name that looks like that of a variable
+        # A password that begins with a dollar sign is read as a variable, unless it is in quotes. So ``name`` may be a
+        # password, and messages show it only if it looks like the name of a variable
         may_show_name = is_variable_name(name)
         source = f"${name}" if may_show_name else "a variable"
         text = self.environment.get(name)
