@@ -62,10 +62,10 @@ def restore_identity(cluster: Cluster, identity: DataIdentity) -> tuple[Remedy, 
 
 
 def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
-    """Return the remedy that puts the identity of the data back into the configuration files that have another one.
+    """Return the remedy for configuration files whose identity (operator and accounts) is not that of the stored data.
 
-    `fix` takes it from a node with intact files, else from the newest backup that has it. Otherwise the operator must
-    find an earlier version of the files.
+    The remedy restores the identity from the first source that is available: a node with intact files, or the newest
+    backup that has it. If there is neither, the operator must find an earlier version of the files by hand.
     """
     files_by_node = identity.foreign_files
     # the object of Kubernetes, such as a Secret, from which a pod mounts its files
@@ -75,7 +75,7 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
     places = f"of {listing(sorted(node_by_place))}" if is_mounted else f"on {listing(files_by_node)}"
     goal = f"Restore the identity in {listing(_file_names(files_by_node))} {places}"
     edits = _identity_edits(files_by_node, sorted(node_by_place.values()))
-    # a server that runs with the other identity can be repaired only afterwards, when ID009 reports it
+    # Once the files are right, check ID009 reports each server that still runs with the wrong identity.
     later_checks = ("ID009",) if identity.foreign_servers else ()
     if identity.intact_nodes:
         source = identity.intact_nodes[0]
@@ -86,25 +86,32 @@ def _restore_files(cluster: Cluster, identity: DataIdentity) -> Remedy:
     backups = _backups_with_identity(cluster, system_account)
     # `fix` changes no object of Kubernetes, so it cannot restore mounted files from a backup
     if not backups or system_account is None or is_mounted:
-        search_hints: tuple[str, ...] = ()
-        if system_account:
-            backup_hint = _backup_hint(cluster, is_mounted=is_mounted)
-            search_hints = (f"Find files with system_account {system_account}", backup_hint)
+        search_hints = _search_hints(cluster, system_account, is_mounted=is_mounted)
         return Remedy(f"{goal} from an earlier version of your deployment", edits, preconditions=search_hints)
     directory = cluster.backups.get().directory
     newest_backup = backups[0]
-    if newest_backup.needs_key:
-        precondition = "Have its key ready: `fix` needs --key FILE"
-    else:
-        precondition = "Have its passphrase ready: `fix` asks for it"
     return Remedy(
         f"{goal} from a backup in {directory}",
         edits,
         action=RESTORE_SAVED_IDENTITY,
         parameters=(("backups", directory),),
-        preconditions=(precondition,),
+        preconditions=(_decryption_hint(newest_backup),),
         brings=later_checks,
     )
+
+
+def _search_hints(cluster: Cluster, system_account: str | None, *, is_mounted: bool) -> tuple[str, ...]:
+    """Return hints on how to recognize and find the lost configuration files; none if their account is unknown."""
+    if not system_account:
+        return ()
+    return f"Find files with system_account {system_account}", _backup_hint(cluster, is_mounted=is_mounted)
+
+
+def _decryption_hint(backup: BackupSummary) -> str:
+    """Return a sentence on the secret that the operator needs to decrypt a backup."""
+    if backup.needs_key:
+        return "Have its key ready: `fix` needs --key FILE"
+    return "Have its passphrase ready: `fix` asks for it"
 
 
 def _first_node_by_place(object_by_node: Mapping[str, str]) -> dict[str, str]:
@@ -149,24 +156,21 @@ def _backups_with_identity(cluster: Cluster, system_account: str | None) -> list
 
 
 def move_meta_group(cluster: Cluster, identity: DataIdentity, names: tuple[str, ...]) -> Remedy | None:
-    """Return the remedy that gives the state of the meta group to the system account that nats.config now names.
+    """Return the remedy that renames the meta group's directory after nats.config got another system account.
 
-    That state is in a directory with the name of the system account. ``None`` unless all these nodes have changed from
-    one account to one other, and all accounts with data can still log in afterwards.
+    A server stores the state of the meta group in a directory that is named after the system account, so it does not
+    find that state under the new account. Return ``None`` unless all the named nodes have changed from the same old
+    account to the same new one, and all accounts with data can still log in afterwards.
     """
     nodes = [node_of(cluster, name) for name in names]
-    old_accounts = {former_system_account(node) for node in nodes}
-    have_all_changed = None not in old_accounts
+    former_accounts = {former_system_account(node) for node in nodes}
+    have_all_changed = None not in former_accounts
     if not have_all_changed or not all(map(identity.accepts_all_data, nodes)):
         return None
-    new_accounts = {configured_system_account(node.nats_config.get()) for node in nodes}
-    is_same_change_everywhere = len(old_accounts) == 1 and len(new_accounts) == 1
-    if not is_same_change_everywhere:
+    old_account = _common_account_key(former_accounts)
+    new_account = _common_account_key({configured_system_account(node.nats_config.get()) for node in nodes})
+    if old_account is None or new_account is None:
         return None
-    old_account = old_accounts.pop() or ""
-    new_account = new_accounts.pop() or ""
-    if not is_account_key(old_account) or not is_account_key(new_account):
-        return None  # both become parts of paths below
 
     moves: list[AnyStep] = []
     for node in nodes:
@@ -179,6 +183,17 @@ def move_meta_group(cluster: Cluster, identity: DataIdentity, names: tuple[str, 
         while_stopped(names, *moves, stop="these nodes", start="all nodes", wait=login_hint),
         Risk.DISRUPTIVE,
     )
+
+
+def _common_account_key(accounts: set[str | None]) -> str | None:
+    """Return the only account in a set, or ``None`` if the set has several, or its value is not an account key.
+
+    The key becomes a part of a path, so arbitrary text from a configuration file is not accepted.
+    """
+    if len(accounts) != 1:
+        return None
+    (account,) = accounts
+    return account if account and is_account_key(account) else None
 
 
 def _rename_account_directory(node: Node, old_account: str, new_account: str) -> Iterator[AnyStep]:

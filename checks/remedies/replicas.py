@@ -52,11 +52,7 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
 
     ``names`` are these nodes. One that was already removed from the cluster is removed again afterwards.
     """
-    available = [node for node in cluster.nodes if node.name not in names and not node.is_down]
-    replicas = replicas_wanted(len(available) + len(names))
-    includes_removed_node = any(cluster.node(name) is None for name in names)
-    if includes_removed_node:
-        replicas = min(replicas, 3)  # a removed node leaves again: not every other node has to be a replica
+    replicas = _replica_count_after_start(cluster, names)
     commands = [*step(f"1. Start {listing(names)}", *on_each(names, START))]
     commands += step("2. Wait until the cluster is healthy", WAIT)
     if replicas > 1:
@@ -67,11 +63,23 @@ def bring_back(cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKe
         Risk.DISRUPTIVE,
         preconditions=(f"Do not replace or remove {verb(len(names), 'this node', 'these nodes')} yet",),
     )
-    # a pod cannot start while the template of its StatefulSet is wrong, which K8011 reports
+    # If check K8011 reports that the template of a pod's StatefulSet is wrong, that must be repaired before the start.
     causes = frozenset(("K8011", name) for name in names if namespace_of(cluster, name))
     if not causes:
         return remedy
     return with_blocker(remedy, Blocker((), causes))
+
+
+def _replica_count_after_start(cluster: Cluster, names: tuple[str, ...]) -> int:
+    """Return how many replicas a stream should have once the named nodes run again, beside those that are not down.
+
+    If one of them was removed from the cluster, it returns only briefly. Three replicas are then enough to copy its
+    data to other nodes.
+    """
+    available = [node for node in cluster.nodes if node.name not in names and not node.is_down]
+    replicas = replicas_wanted(len(available) + len(names))
+    includes_removed_node = any(cluster.node(name) is None for name in names)
+    return min(replicas, 3) if includes_removed_node else replicas
 
 
 def _replicate(
@@ -187,34 +195,42 @@ def refill(cluster: Cluster, stream: Stream, source: Node | None = None) -> Reme
 def rebuild(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> tuple[Remedy, ...]:
     """Return the next remedies for a node with diverged replicas; nothing if no repair is possible now.
 
-    ``copies`` compares the replicas of all streams. ``votes`` has a replica choice for each diverged stream: which
-    replicas to keep, and which are diverged (``odd``). A new replica gets its messages from the leader, so a replica to
-    keep must lead first. In order of preference:
+    ``copies`` compares the replicas of all streams. For each diverged stream, ``votes`` says which replicas to keep.
+    A new replica gets its messages from the leader, so the leader must be one of those. In order of preference:
 
-    1. The node fetches all these streams again, if no leader must be moved and no other stream is endangered. None
-       of them may have interest retention.
-    2. Move the leaders whose replicas are not kept.
-    3. Scale each stream down and back.
-
-    The first and the third need a quorum without this node, and its system account.
+    1. The node discards its replicas and fetches all these streams again.
+    2. The streams whose leader has diverged get another leader.
+    3. Each stream is refilled: scaled down and back up.
     """
-    wrongly_led = [choice for choice in votes if not choice.is_leader_kept]
-    # if the node leads and only its replica differs, stopping it is enough to get a good leader
-    needs_step_down = any(len(choice.odd) > 1 for choice in wrongly_led)
     streams = [choice.stream for choice in votes]
-    # a server that starts without an interest stream can drop its messages again, before it has the consumers
-    has_interest = any(retention.setting(stream.config, "retention") == "interest" for stream in streams)
-    may_fetch = not needs_step_down and not has_interest
-    if may_fetch and _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, streams):
-        # a leader whose Raft log is newer than its messages sends a new replica nothing; scaling makes a new log
-        fallbacks = () if wrongly_led else (refill(cluster, streams[0]),)
+    with_diverged_leader = [choice for choice in votes if not choice.is_leader_kept]
+    if _can_fetch_safely(cluster, copies, node, votes):
+        # A leader whose Raft log is newer than its messages sends nothing to a new replica. Scaling creates a new log,
+        # so it is offered as a fallback.
+        fallbacks = () if with_diverged_leader else (refill(cluster, streams[0]),)
         return fetch_again(cluster, node, streams), *fallbacks
-    if wrongly_led:
-        return tuple(_move_leaders(cluster, wrongly_led[:_MAX_REMEDIES]))
+    if with_diverged_leader:
+        return tuple(_move_leaders(cluster, with_diverged_leader[:_MAX_REMEDIES]))
     if not _can_fetch(cluster, node):
-        return ()
-    # one stream at a time, because discarding the node's Raft logs would lose the best replica of another stream
+        return ()  # scaling, too, needs a quorum of the other nodes and the system account
+    # Scaling repairs one stream at a time, and leaves the node's Raft logs of its other streams alone.
     return tuple(refill(cluster, stream) for stream in streams[:_MAX_REMEDIES])
+
+
+def _can_fetch_safely(cluster: Cluster, copies: Copies, node: Node, votes: list[Vote]) -> bool:
+    """Tell whether a node can discard its replicas and fetch good ones from the leaders, without losing messages.
+
+    ``votes`` has a replica choice for each diverged stream, in which ``odd`` are the diverged replicas. ``copies``
+    compares the replicas of all streams, because the node also discards the Raft logs of its other streams.
+    """
+    # If only this node has diverged, stopping it elects a good leader. A second diverged replica could lead instead.
+    if any(not choice.is_leader_kept and len(choice.odd) > 1 for choice in votes):
+        return False
+    streams = [choice.stream for choice in votes]
+    # A server that fetches an interest stream can drop the messages again, because it does not have the consumers yet.
+    if any(retention.setting(stream.config, "retention") == "interest" for stream in streams):
+        return False
+    return _can_fetch(cluster, node) and _can_discard_raft_logs(cluster, copies, node, streams)
 
 
 def _can_discard_raft_logs(cluster: Cluster, copies: Copies, node: Node, diverged: list[Stream]) -> bool:

@@ -13,26 +13,30 @@ from .commands import edit, set_key
 
 
 def correct_route(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...]) -> Remedy | None:
-    """Return the remedy that corrects a route of some nodes, or the port of its target.
+    """Return the remedy for a broken ``route`` that ``nodes`` have in their nats.config.
 
-    ``nodes`` have the broken ``route`` in their nats.config. It must be meant for exactly one node; those on the
-    route's host are preferred. If another address of that node works, it replaces the route. Otherwise, if the host is
-    right, the port is corrected. Return ``None`` if the intended target or its right address is unknown.
+    First find the one node that the route was meant to reach. If a different address of that node is known, it replaces
+    the route. Otherwise, if the route names the right host, the port is corrected. Return ``None`` if the intended node
+    or its right address is unknown.
     """
-    candidates = _possible_targets(cluster, route, nodes)
-    candidates_on_host = [node for node in candidates if _names_host_of(cluster, route, node)]
-    if candidates_on_host:
-        candidates = candidates_on_host
-    if len(candidates) != 1:
+    possible_targets = _possible_targets(cluster, route, nodes)
+    targets_on_host = [node for node in possible_targets if _names_host_of(cluster, route, node)]
+    likely_targets = targets_on_host or possible_targets
+    if len(likely_targets) != 1:
         return None
-    target = candidates[0]
-    right_addresses = _working_addresses(cluster, target) or _pod_address(cluster, target, route)
-    for address in right_addresses:
-        if address != route.address:
-            return _replace_route(nodes, route.address, address)
-    if not candidates_on_host:
+    target = likely_targets[0]
+    better_address = _better_address(cluster, route, target)
+    if better_address is not None:
+        return _replace_route(nodes, route.address, better_address)
+    if not targets_on_host:
         return None
     return _correct_port(cluster, route, nodes, target)
+
+
+def _better_address(cluster: Cluster, route: ConfiguredRoute, target: Node) -> str | None:
+    """Return an address of ``target`` that differs from the route: one that works, or else that of its pod."""
+    right_addresses = _working_addresses(cluster, target) or _pod_address(cluster, target, route)
+    return next((address for address in right_addresses if address != route.address), None)
 
 
 def _possible_targets(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...]) -> list[Node]:
@@ -55,28 +59,35 @@ def _names_host_of(cluster: Cluster, route: ConfiguredRoute, node: Node) -> bool
 def _correct_port(cluster: Cluster, route: ConfiguredRoute, nodes: tuple[str, ...], target: Node) -> Remedy | None:
     """Return the remedy for a route of ``nodes`` that has the host of ``target``, but not its port.
 
-    If the route's port is free on the target, and all other nodes use that port, the target gets it too. Otherwise the
-    route gets the target's port. Return ``None`` unless the ports are proven to mismatch.
+    Either side can be wrong. If nothing listens on the route's port, and all other nodes use that port, the target is
+    the exception and gets that port too. Otherwise the route gets the target's port. Return ``None`` unless the ports
+    are proven to mismatch.
     """
     host, _, port = route.address.rpartition(":")
     target_port = _running_or_written_port(target)
-    # a container or a NAT can forward one port to another
-    may_be_forwarded = isinstance(target.pod, Seen) or setting_of(target, "cluster.advertise") is not None
-    if not target.is_up or may_be_forwarded:
+    if _may_have_forwarded_port(target) or not target.is_up:
         return None
     if target_port is None or str(target_port) == port:
         return None
-    is_port_free = isinstance(route.probe, Missing) and route.probe.reason is Reason.REFUSED
-    if is_port_free:
-        other_ports = {
-            str(_running_or_written_port(node))
-            for node in cluster.nodes
-            if node is not target and _running_or_written_port(node)
-        }
-        if other_ports == {port}:
-            # all other nodes listen on this port, so the target is the one that differs
-            return _set_route_port(target, port)
+    if _has_probe_failed(route, Reason.REFUSED) and _ports_of_other_nodes(cluster, target) == {port}:
+        return _set_route_port(target, port)
     return _replace_route(nodes, route.address, f"{host}:{target_port}")
+
+
+def _may_have_forwarded_port(node: Node) -> bool:
+    """Tell whether peers may reach a node on another port than it listens on, through a container or a NAT."""
+    return isinstance(node.pod, Seen) or setting_of(node, "cluster.advertise") is not None
+
+
+def _has_probe_failed(route: ConfiguredRoute, reason: Reason) -> bool:
+    """Tell whether the attempt to connect to a route's address failed for this reason."""
+    return isinstance(route.probe, Missing) and route.probe.reason is reason
+
+
+def _ports_of_other_nodes(cluster: Cluster, excluded: Node) -> set[str]:
+    """Return the known route ports of all nodes except one."""
+    ports = (_running_or_written_port(node) for node in cluster.nodes if node is not excluded)
+    return {str(port) for port in ports if port}
 
 
 def _set_route_port(node: Node, port: str) -> Remedy | None:
@@ -115,7 +126,7 @@ def _working_addresses(cluster: Cluster, target: Node) -> list[str]:
 def _pod_address(cluster: Cluster, target: Node, route: ConfiguredRoute) -> list[str]:
     """Return a list with the route address that a StatefulSet gives the pod of ``target``.
 
-    The list is empty if that address is unknown, or if ``route`` already has it, followed by the cluster's domain.
+    The list is empty if that address is unknown, or if ``route`` already has it in its long form.
     """
     stateful_set = stateful_set_of(cluster)
     pod = pod_name_of(cluster, target)
@@ -123,10 +134,16 @@ def _pod_address(cluster: Cluster, target: Node, route: ConfiguredRoute) -> list
     if stateful_set is None or not stateful_set.service_name or not pod or port is None:
         return []
     host = f"{pod}.{stateful_set.service_name}.{stateful_set.namespace}.svc"
-    has_resolved = not isinstance(route.probe, Missing) or route.probe.reason is not Reason.UNRESOLVED
-    if has_resolved and route.address.startswith(f"{host}.") and route.address.endswith(f":{port}"):
+    if _is_long_form_of(route, host, port):
         return []
     return [f"{host}:{port}"]
+
+
+def _is_long_form_of(route: ConfiguredRoute, host: str, port: int) -> bool:
+    """Tell whether a route is ``host`` and ``port`` with a working domain added, such as ``.cluster.local``."""
+    if _has_probe_failed(route, Reason.UNRESOLVED):
+        return False
+    return route.address.startswith(f"{host}.") and route.address.endswith(f":{port}")
 
 
 def _known_hosts(cluster: Cluster, node: Node) -> set[str]:

@@ -54,12 +54,8 @@ _MAX_NAMED_ITEMS = 3
 def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Iterator[Remedy]:
     """Yield the remedies for stores that vanished under running servers, the least harmful first.
 
-    The first case that applies decides:
-
-    1. A disk is not mounted: mount it.
-    2. The store of a running node was not read: read it.
-    3. A copy of an intact store is needed, and is not known to lose messages: restart with it.
-    4. Otherwise: search for the store, try to back up the streams that only it had, restart, and restore them.
+    A disk that is not mounted only needs to be mounted again. Every other remedy restarts nodes, and choosing one
+    requires knowing which stores are intact. So if the store of a running node was not read, ask for that first.
     """
     unmounted = [node for node in vanished.nodes if _mount_point(node)]
     if unmounted:
@@ -69,33 +65,62 @@ def vanished_store_remedies(cluster: Cluster, vanished: VanishedStores) -> Itera
     if read_other_stores:
         yield from read_other_stores
         return
+    yield from _recovery_remedies(cluster, vanished)
 
-    # the streams and consumers that no other node has
-    only_copies = vanished.only_copies()
-    # an intact store is copied only if replication cannot refill the nodes
+
+def _recovery_remedies(cluster: Cluster, vanished: VanishedStores) -> Iterator[Remedy]:
+    """Yield the remedies that give nodes a store again after theirs has vanished, the least harmful first.
+
+    If the peers cannot refill the nodes by replication, the intact store of another node, the source, is copied to
+    them. That comes first if the source is not known to lack any message. Otherwise the operator should first search
+    for the vanished store.
+    """
+    unreplicated = vanished.only_copies()  # the streams and consumers that no other node has
     source = None if vanished.can_peers_refill else vanished.source()
-    losses = _describe_losses(vanished, only_copies, source)
-    lost_streams = [StreamKey(copy.account, copy.stream) for copy in only_copies if not copy.consumer]
+    losses = _describe_losses(vanished, unreplicated, source)
+    lost_streams = [StreamKey(copy.account, copy.stream) for copy in unreplicated if not copy.consumer]
     if source is not None and not lost_streams and not vanished.behind(source):
-        # the store of the source is not known to lack a message, so this restart comes first
-        yield _restart_with_copy(vanished, source, losses)
-        # only the vanished store has the positions of some consumers, or the source may be behind it
-        if losses or vanished.unknown(source):
-            yield _find_store(vanished)
-        return
+        yield from _copy_then_search(vanished, source, losses)
+    else:
+        yield from _search_then_restart(cluster, vanished, source, lost_streams, losses)
 
+
+def _copy_then_search(vanished: VanishedStores, source: Node, losses: list[str]) -> Iterator[Remedy]:
+    """Yield the restart with a copy of the store of ``source``, then the search for the vanished store if it can help.
+
+    The search can help if the restart has ``losses``, such as the positions of consumers, or if it is unknown whether
+    the source has the newest messages of some streams.
+    """
+    yield _restart_with_copy(vanished, source, losses)
+    if losses or vanished.unknown(source):
+        yield _find_store(vanished)
+
+
+def _search_then_restart(
+    cluster: Cluster, vanished: VanishedStores, source: Node | None, lost_streams: list[StreamKey], losses: list[str]
+) -> Iterator[Remedy]:
+    """Yield the search for a vanished store, and then the restart that gives up on finding it.
+
+    The nodes restart with a copy of the intact store of ``source``, or empty if there is no source. ``lost_streams``
+    existed only in the vanished store, so they are backed up from the running server before the restart, if possible,
+    and restored after it. ``losses`` describe the data that the restart loses.
+    """
     yield _find_store(vanished)
     if lost_streams:
         yield _try_backup(cluster, lost_streams)
     if source is not None:
         yield _last_resort(_restart_with_copy(vanished, source, losses))
-    elif vanished.can_peers_refill or not vanished.others:
-        # empty stores cannot outvote any data: the other nodes have a quorum, or all stores have vanished
+    elif _can_restart_empty(vanished):
         restart = _restart_empty(vanished, losses)
         yield _last_resort(restart) if losses else restart
     if lost_streams:
         restore = restore_from_backup(cluster, lost_streams)
         yield _last_resort(with_precondition(restore, "Wait until the nodes run with stores again"))
+
+
+def _can_restart_empty(vanished: VanishedStores) -> bool:
+    """Tell whether empty nodes cannot outvote any data: the other nodes have a quorum, or all stores have vanished."""
+    return vanished.can_peers_refill or not vanished.others
 
 
 def _describe_losses(vanished: VanishedStores, only_copies: Iterable[OnlyCopy], source: Node | None) -> list[str]:
@@ -198,13 +223,14 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     *first_nodes, last_node = vanished.names
     steps: list[AnyStep] = []
     if first_nodes:
-        # with only one of these nodes left, no write is acknowledged without the source, so the source can catch up
+        # While just one node without a store runs, every write needs the source for a quorum, so the source catches up.
         steps += step(f"1. Stop {listing(first_nodes)}", *on_each(first_nodes, STOP))
         steps += step(f"1. Wait until {source.name} has the newest messages", Pause(CATCH_UP_SECONDS))
     steps += step(f"1. Stop {last_node}, and then {source.name}", *on_each((last_node, source.name), STOP))
     for node in vanished.nodes:
         steps += step(f"2. Copy the store to {node.name}", *_copy_store(source, node))
-    # rename last: if only some nodes had their copy, the others could start empty and drop messages of interest streams
+    # The copies go to a staging path, and are renamed only when all exist. If some nodes had their copy and others
+    # started empty, those could drop the messages of interest streams.
     staged = [node for node in vanished.nodes if not is_store_fixed(node)]
     renames = [Move(_staging_path(node), store_of(node), node=node.name) for node in staged]
     if renames:
@@ -212,13 +238,18 @@ def _restart_with_copy(vanished: VanishedStores, source: Node, losses: list[str]
     steps += step("4. Start the nodes", *on_each((*vanished.names, source.name), PREPARED_START))
     steps += step("5. Wait until the cluster is healthy", WAIT)
     title = f"Restart {listing(vanished.names)} with a copy of the store of {source.name}, which stops meanwhile"
-    costs = _costs(losses)
-    uncompared_streams = vanished.unknown(source)
-    if uncompared_streams:
-        names = listing(dict.fromkeys(key.name for key in uncompared_streams), _MAX_NAMED_ITEMS)
-        costs += (f"If {source.name} is behind, this loses the newest messages of {names}",)
+    costs = _costs(losses) + _possible_loss_from_lag(vanished, source)
     risk = Risk.DESTRUCTIVE if costs else Risk.DISRUPTIVE
     return Remedy(title, tuple(steps), risk, costs=costs)
+
+
+def _possible_loss_from_lag(vanished: VanishedStores, source: Node) -> tuple[str, ...]:
+    """Return a warning about the streams for which it is unknown whether ``source`` has the newest messages, if any."""
+    uncompared_streams = vanished.unknown(source)
+    if not uncompared_streams:
+        return ()
+    names = listing(dict.fromkeys(key.name for key in uncompared_streams), _MAX_NAMED_ITEMS)
+    return (f"If {source.name} is behind, this loses the newest messages of {names}",)
 
 
 def _copy_store(source: Node, node: Node) -> Iterator[AnyStep]:

@@ -9,6 +9,7 @@ from symphony_doctor.changes import journal as journals
 from symphony_doctor.changes.session import ChangeSession
 from symphony_doctor.jetstream.errors import FAILURES
 from symphony_doctor.model.action import RepairFailed, RepairRefused
+from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.keys import push_cost, system_account
 from symphony_doctor.model.words import first_few, plural
 
@@ -43,13 +44,28 @@ async def remove(entry: journals.JournalEntry, session: ChangeSession) -> str:
     if system != entry.parameters["system"]:
         raise RepairRefused("this cluster has another system account")
 
-    # only a JWT with a lasting key has a salt
+    # the doctor writes a salt into an account's JWT only when it leaves a lasting key there
     accounts = [account.key for account in cluster.accounts if account.token.key_salt and account.key != system]
+    _confirm_pushes(session, cluster, accounts)
+    failures = await _remove_keys(session, cluster, accounts)
+    if failures:
+        raise RepairFailed(first_few(failures, 3))
+
+    message = f"removed the lasting signing key from {plural(len(accounts), 'account')}"
+    journals.StepRecord(session.journal, entry).write(journals.UNDONE, message)
+    return message
+
+
+def _confirm_pushes(session: ChangeSession, cluster: Cluster, accounts: list[str]) -> None:
+    """Ask the user if clients could notice a push of these accounts' JWTs. Raises ``RepairRefused`` after a no."""
     cost_lines = push_cost(accounts, cluster)
     session.dialogue.show(cost_lines)
     if cost_lines and not session.dialogue.agrees("Continue?"):
         raise RepairRefused("it was not confirmed")
 
+
+async def _remove_keys(session: ChangeSession, cluster: Cluster, accounts: list[str]) -> list[str]:
+    """Remove the lasting signing key from each account, even if some fail. Return the messages of the failures."""
     server_count = sum(1 for node in cluster.nodes if node.is_up)
     failures = []
     async with session.keys.clients(cluster) as clients:
@@ -59,9 +75,4 @@ async def remove(entry: journals.JournalEntry, session: ChangeSession) -> str:
                 await logins.remove_lasting_key(system_client, account, server_count)
             except FAILURES as error:
                 failures.append(str(error))
-    if failures:
-        raise RepairFailed(first_few(failures, 3))
-
-    message = f"removed the lasting signing key from {plural(len(accounts), 'account')}"
-    journals.StepRecord(session.journal, entry).write(journals.UNDONE, message)
-    return message
+    return failures

@@ -31,8 +31,7 @@ class Locks:
         """Lock the journal and the ``required`` nodes and directories during a block, and the ``others`` if possible.
 
         Locks that this command already holds are skipped. Raises ``LockedError`` if another doctor holds any of the
-        locks, and
-        ``UsageError`` if a required lock cannot be taken for another reason.
+        locks, and ``UsageError`` if a required lock cannot be taken for another reason.
         """
         self._journal.prepare()
         required_targets = {_location_of(target): target for target in (self._journal.directory, *required)}
@@ -41,21 +40,29 @@ class Locks:
         async with AsyncExitStack() as stack:
             # a fixed order, so that two doctors never block each other
             for location in sorted(targets.keys() - self._held_locations):
-                target = targets[location]
-                try:
-                    if isinstance(target, NodeShell) and target.place.host is not None:
-                        await stack.enter_async_context(locked_remotely([target]))
-                    else:
-                        stack.enter_context(locked([Path(location)]))
-                except (LockedError, UsageError) as error:
-                    # an optional lock that fails is skipped, unless another doctor holds it
-                    if location in required_targets or isinstance(error, LockedError):
-                        message = str(error) if self.has_changed else f"{error}. Nothing was changed"
-                        raise type(error)(message) from None
-                else:
-                    self._held_locations.add(location)
-                    stack.callback(self._held_locations.remove, location)
+                await self._acquire(stack, location, targets[location], is_required=location in required_targets)
             yield
+
+    async def _acquire(
+        self, stack: AsyncExitStack, location: str, target: NodeShell | Path, *, is_required: bool
+    ) -> None:
+        """Lock a local or remote directory until ``stack`` closes, and record its ``location`` as held meanwhile.
+
+        Raises ``LockedError`` if another doctor holds the lock. Any other failure raises ``UsageError`` if the lock is
+        required, and is ignored otherwise.
+        """
+        try:
+            if isinstance(target, NodeShell) and target.place.host is not None:
+                await stack.enter_async_context(locked_remotely([target]))
+            else:
+                stack.enter_context(locked([Path(location)]))
+        except (LockedError, UsageError) as error:
+            if is_required or isinstance(error, LockedError):
+                message = str(error) if self.has_changed else f"{error}. Nothing was changed"
+                raise type(error)(message) from None
+        else:
+            self._held_locations.add(location)
+            stack.callback(self._held_locations.remove, location)
 
 
 def _location_of(target: NodeShell | Path) -> str:

@@ -34,24 +34,14 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
     Files can be changed only in a directory from which the diagnosis read them. A node can be stopped only if restarts
     are allowed and its files stay accessible. Directories and shells are keyed by node name.
     """
-    credentials = list(repair_options.credentials)
-    credentials.extend(user for user in (request.credentials, *request.further_credentials) if user)
+    credentials = _supplied_credentials(request, repair_options)
 
     shells = shells_of(request, repair_options, cluster)
-    local_directories: dict[str, Path] = {}
-    remote_shells: dict[str, NodeShell] = {}
-    for node in cluster.nodes:
-        for node_directory in request.directories:
-            if not _was_read_from(node, node_directory):
-                continue
-            if node_directory.host is None:
-                local_directories[node.name] = node_directory.directory
-            else:
-                remote_shells[node.name] = shells[node.name]
+    sources = _directories_read(request, cluster)
+    local_directories = {name: source.directory for name, source in sources if source.host is None}
+    remote_shells = {name: shells[name] for name, source in sources if source.host is not None}
 
-    stoppable_shells = {}
-    if repair_options.restart:
-        stoppable_shells = {name: shell for name, shell in shells.items() if shell.works_while_stopped}
+    stoppable_shells = _usable_while_stopped(shells) if repair_options.restart else {}
 
     return RepairAccess(
         given=by_account(credentials),
@@ -64,6 +54,25 @@ def repair_access_of(request: Request, repair_options: RepairOptions, cluster: C
         uses_seeds=request.uses_seeds,
         resolvers=_resolver_directories(cluster, {*local_directories, *remote_shells}),
     )
+
+
+def _supplied_credentials(request: Request, repair_options: RepairOptions) -> list[Credentials]:
+    """Return the credentials that the user gave for repairs, followed by those for the diagnosis."""
+    for_diagnosis = [user for user in (request.credentials, *request.further_credentials) if user]
+    return [*repair_options.credentials, *for_diagnosis]
+
+
+def _directories_read(request: Request, cluster: Cluster) -> list[tuple[str, NodeDirectory]]:
+    """Pair the name of each node with each directory of the request from which the diagnosis read its files."""
+    pairs: list[tuple[str, NodeDirectory]] = []
+    for node in cluster.nodes:
+        pairs.extend((node.name, directory) for directory in request.directories if _was_read_from(node, directory))
+    return pairs
+
+
+def _usable_while_stopped(shells: Mapping[str, NodeShell]) -> dict[str, NodeShell]:
+    """Return the shells that still reach the files of their node after it has stopped."""
+    return {name: shell for name, shell in shells.items() if shell.works_while_stopped}
 
 
 def _was_read_from(node: Node, place: NodeDirectory) -> bool:

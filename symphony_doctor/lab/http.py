@@ -30,26 +30,44 @@ _REASONS = {200: "OK", 404: "Not Found", 405: "Method Not Allowed", 503: "Servic
 
 
 async def answer(node: NodeState, method: str, path: str) -> tuple[int, dict[str, object]]:
-    """Return the HTTP status and the JSON body with which a Symphony instance would respond to a request.
-
-    The node is healthy and ready if it is set up, its server greets clients, and no fault has degraded it.
-    """
+    """Return the HTTP status and the JSON body with which a Symphony instance would respond to a request."""
     path, _, _query = path.partition("?")
     if method not in {"GET", "HEAD"}:
         return 405, {"error": "method not allowed"}
     if path == PING:
         return 200, {"message": "pong"}
     if path == "/api/v1/symphonyinfo":
-        nats_url = node.advertised or f"nats://{node.address.host}:{node.address.client_port}"
-        return 200, {"name": "Cirata Symphony", "version": node.version or _VERSION, "nats": nats_url}
-    if path not in {"/api/v1/health", "/api/v1/ready"}:
-        return 404, {"error": "not found"}
+        return 200, _symphony_info(node)
+    if path == "/api/v1/ready":
+        return await _readiness(node)
+    if path == "/api/v1/health":
+        return await _health(node)
+    return 404, {"error": "not found"}
 
-    is_server_up = not node.in_setup and await sends_greeting(node.address.host, node.address.client_port)
+
+def _symphony_info(node: NodeState) -> dict[str, object]:
+    """Return the product name, the version and the NATS address that a node announces."""
+    nats_url = node.advertised or f"nats://{node.address.host}:{node.address.client_port}"
+    return {"name": "Cirata Symphony", "version": node.version or _VERSION, "nats": nats_url}
+
+
+async def _is_server_up(node: NodeState) -> bool:
+    """Tell whether a node has finished its setup, and its NATS server greets clients."""
+    return not node.in_setup and await sends_greeting(node.address.host, node.address.client_port)
+
+
+async def _readiness(node: NodeState) -> tuple[int, dict[str, object]]:
+    """Return the response to a readiness probe. A node is ready if its server is up and no fault has degraded it."""
+    if await _is_server_up(node) and not node.degraded:
+        return 200, {"status": "ready"}
+    return 503, {"status": "not ready"}
+
+
+async def _health(node: NodeState) -> tuple[int, dict[str, object]]:
+    """Return the response to a health request. A node is healthy if its server is up and no fault has degraded it."""
+    is_server_up = await _is_server_up(node)
     is_healthy = is_server_up and not node.degraded
     status = 200 if is_healthy else 503
-    if path == "/api/v1/ready":
-        return status, {"status": "ready" if is_healthy else "not ready"}
     components = {"nats": is_server_up, "messaging": is_healthy}
     return status, {
         "status": "healthy" if is_healthy else "degraded",
@@ -147,28 +165,50 @@ class Processes:
 
 
 async def serve(root: Path, *names: str) -> None:
-    """Serve the named nodes of a lab, or all, for as long as its state file exists."""
+    """Simulate the HTTP endpoints and processes of the named lab nodes, or of all, until the state file is deleted.
+
+    They are updated when the state file changes, when a process has ended, and while an endpoint waits for its port.
+    """
     endpoints: dict[str, Endpoint] = {}
     processes = Processes()
     loaded_version = None
     nodes: list[NodeState] = []
     async for _ in poll(every=_POLL_SECONDS):
-        try:
-            status = (root / STATE_FILE).stat()
-        except FileNotFoundError:
+        file_version = _version_of(root / STATE_FILE)
+        if file_version is None:
             return
-        # the clock of a file system is coarse: two writes can have one time
-        file_version = (status.st_mtime_ns, status.st_ino, status.st_size)
         has_state_changed = file_version != loaded_version
         if has_state_changed:
             loaded_version = file_version
-            nodes = [node for node in load_state(root).nodes if not names or node.address.name in names]
+            nodes = _load_nodes(root, names)
         awaits_port = any(endpoint.is_taken for endpoint in endpoints.values())
         if has_state_changed or processes.has_ended or awaits_port:
             processes.follow(nodes)
-            for node in nodes:
-                endpoint = endpoints.setdefault(node.address.name, Endpoint(node))
-                await endpoint.follow(node)
+            await _update_endpoints(endpoints, nodes)
+
+
+def _version_of(path: Path) -> tuple[int, int, int] | None:
+    """Return a value that changes when a file is rewritten; ``None`` if the file does not exist.
+
+    The clock of a file system is coarse, so two writes can have the same time. The inode and size tell them apart.
+    """
+    try:
+        status = path.stat()
+    except FileNotFoundError:
+        return None
+    return status.st_mtime_ns, status.st_ino, status.st_size
+
+
+def _load_nodes(root: Path, names: tuple[str, ...]) -> list[NodeState]:
+    """Read the state of the named nodes of a lab, or of all nodes if there are no names."""
+    return [node for node in load_state(root).nodes if not names or node.address.name in names]
+
+
+async def _update_endpoints(endpoints: dict[str, Endpoint], nodes: Iterable[NodeState]) -> None:
+    """Make the endpoint of each node match its state. Add an endpoint for a node that has none."""
+    for node in nodes:
+        endpoint = endpoints.setdefault(node.address.name, Endpoint(node))
+        await endpoint.follow(node)
 
 
 if __name__ == "__main__":

@@ -55,16 +55,29 @@ def write(
     for name, account in (("system", identity.system), ("symphony", identity.symphony)):
         layout.write_private(root / CREDENTIALS / f"{name}.creds", credentials(account, name))
 
-    port_count = 0 if addresses else 4 * count
-    room_above = _ROOM_FOR_JOIN if count == 1 else 0  # only a single node is joined to others later
-    with Reservation(port_count, room_above=room_above) as reservation:
-        ports = iter(reservation.ports)
-        cluster = tuple(addresses) or tuple(
-            NodeAddress(f"node{number}", next(ports), next(ports), next(ports), next(ports))
-            for number in range(1, count + 1)
-        )
+    with _reserve_ports(count, has_addresses=bool(addresses)) as reservation:
+        cluster = tuple(addresses) or _loopback_addresses(count, reservation.ports)
         for address in cluster:
             layout.write_node(root / address.name, address, cluster, identity, tls=tls)
             if tls:
                 certificates.write_certificate(root, address.name, certificates.names_of(address))
     return LabState(binary, detached, [NodeState(address) for address in cluster], tls=tls), keys
+
+
+def _reserve_ports(node_count: int, *, has_addresses: bool) -> Reservation:
+    """Return a reservation of four ports for each node, or of none if the nodes already have addresses.
+
+    A lab of one node can be joined by further nodes later, so it also needs room for more ports above its own.
+    """
+    port_count = 0 if has_addresses else 4 * node_count
+    room_above = _ROOM_FOR_JOIN if node_count == 1 else 0
+    return Reservation(port_count, room_above=room_above)
+
+
+def _loopback_addresses(count: int, free_ports: Sequence[int]) -> tuple[NodeAddress, ...]:
+    """Return the addresses of node1, node2 and so on. Each node gets the next four of the free ports."""
+    ports = iter(free_ports)
+    return tuple(
+        NodeAddress(f"node{number}", next(ports), next(ports), next(ports), next(ports))
+        for number in range(1, count + 1)
+    )

@@ -97,13 +97,22 @@ async def sign_of_life(shell: NodeShell, resources: ServerResources) -> str:
             return f"process {writer_pids[0]} still has its store open"
     if not resources.ports:
         return ""
+    port = await _port_in_use(shell, resources)
+    return "" if port is None else f"a process still listens on its port {port}"
+
+
+async def _port_in_use(shell: NodeShell, resources: ServerResources) -> int | None:
+    """Return one of a server's ports on which a process listens; ``None`` if all of them are free.
+
+    The kernel lists each listening socket as ADDRESS:PORT, both in hexadecimal.
+    """
     listeners = await shell.run(_LISTENERS, what="list its ports")
     for listener in listeners.decode().split():
         hex_address, _, hex_port = listener.partition(":")
         for host, port in resources.ports:
             if port == int(hex_port, 16) and _is_address_of(host, hex_address):
-                return f"a process still listens on its port {port}"
-    return ""
+                return port
+    return None
 
 
 async def resume(shell: NodeShell) -> bool:

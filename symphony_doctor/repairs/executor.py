@@ -117,11 +117,41 @@ def _steps_at_once(
     return AT_ONCE
 
 
+def _outcome_of_replaced_step(planned: PlannedStep, new_steps: Iterable[Step]) -> Outcome:
+    """Return the outcome of a planned step whose finding now needs the ``new_steps`` instead.
+
+    If the finding is a symptom of another one, that is expected: the repair of its cause has changed it. Otherwise the
+    cluster has changed unexpectedly, and the plan is outdated.
+    """
+    if planned.cause is not None:
+        return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
+    has_same_action = any(step.action == planned.step.action for step in new_steps)
+    reason = "the step is no longer correct" if has_same_action else "a different repair is needed"
+    return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {reason}", is_outdated=True)
+
+
+def _with_stream_audit(result: AppliedStep | Outcome, audits: Mapping[str, Audit]) -> AppliedStep | Outcome:
+    """Attach the audit of its stream to an applied step. Return the outcome of a refused step unchanged."""
+    if isinstance(result, AppliedStep):
+        return replace(result, audit=audits.get(result.planned.step["stream"]))
+    return result
+
+
 def _with_audit(undone: Undone, audit: Audit | None) -> Undone:
     """Add the ``audit`` of a stream's data to the result of undoing its scaling. Differences make it a failure."""
     if audit is None:
         return undone
     return Undone(undone.step, f"{undone.message}; {audit.message}", has_failed=bool(audit.differences))
+
+
+async def _audit_undone_scalings(guard: ScalingGuard, steps: Sequence[Step], results: Sequence[Undone]) -> list[Undone]:
+    """Check the data of each stream that was scaled back successfully, and add that audit to the result of its undo.
+
+    ``results`` are in the order of the ``steps``.
+    """
+    stream_results = [(step["stream"], undone) for step, undone in zip(steps, results, strict=True)]
+    audits = await guard.audit([stream for stream, undone in stream_results if not undone.has_failed])
+    return [_with_audit(undone, audits.get(stream)) for stream, undone in stream_results]
 
 
 class Executor(Struct, frozen=True):
@@ -151,8 +181,7 @@ class Executor(Struct, frozen=True):
         """Apply and verify a batch of repair steps, and return the outcome of each by its id.
 
         ``earlier`` are the outcomes of the plan so far. The batch is skipped if the repair of its cause has failed.
-        A single
-        step is skipped if others of its kind have failed repeatedly, and none has worked.
+        A single step is skipped if others of its kind have failed repeatedly, and none has worked.
         """
         # the steps of a batch have the same cause
         if _is_unrepaired(batch[0].cause, earlier):
@@ -192,10 +221,7 @@ class Executor(Struct, frozen=True):
             return outcomes
 
         action = self.actions[batch[0].step.action]
-        # if the steps have started nodes, compare their restore points to find data that a server has deleted
-        remaining_points = await self.change.net.settle()
-        if losses := describe_losses(remaining_points):
-            applied_steps = [replace(applied, losses=losses) for applied in applied_steps]
+        applied_steps = await self._with_losses_at_start(applied_steps)
         verified = await verify_batch(
             self.session,
             applied_steps,
@@ -204,14 +230,30 @@ class Executor(Struct, frozen=True):
             cluster_before=cluster_before,
             seconds=self.settle,
         )
+        self._journal_verdicts(applied_steps, verified)
+        return outcomes | {outcome.planned.id: outcome for outcome in verified}
+
+    async def _with_losses_at_start(self, applied_steps: list[AppliedStep]) -> list[AppliedStep]:
+        """Return the steps, each with a description of any data that a server deleted after the steps started it.
+
+        Such losses are found by comparing the stores of the started nodes with their restore points.
+        """
+        remaining_points = await self.change.net.settle()
+        losses = describe_losses(remaining_points)
+        if not losses:
+            return applied_steps
+        return [replace(applied, losses=losses) for applied in applied_steps]
+
+    def _journal_verdicts(self, applied_steps: Sequence[AppliedStep], outcomes: Sequence[Outcome]) -> None:
+        """Write the verdict of each verified step to the journal. ``outcomes`` are in the order of the steps.
+
+        Steps that failed or were rolled back are skipped, because they already have their last journal entry.
+        """
         steps_and_messages = []
-        for applied, outcome in zip(applied_steps, verified, strict=True):
-            outcomes[outcome.planned.id] = outcome
-            # a failure and a rollback already have their last journal entry
+        for applied, outcome in zip(applied_steps, outcomes, strict=True):
             if not applied.has_failed and outcome.verdict is not Verdict.ROLLED_BACK:
                 steps_and_messages.append((outcome.planned, f"{outcome.verdict}: {outcome.words}"))
         self._write_journal(journals.DONE, *steps_and_messages)
-        return outcomes
 
     def _reject_invalid_steps(
         self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster
@@ -221,18 +263,9 @@ class Executor(Struct, frozen=True):
         A step is rejected if a new plan would not have it, if an earlier step makes the same edit, or if its replicas
         lack room. Return the outcomes of only these steps, by id.
         """
-        findings = {reported.id: reported for reported in report.findings}
-        rejections: dict[str, Outcome] = {}
-        # several findings can need the same edit, which would change nothing the second time
-        first_id_by_edit: dict[tuple[tuple[str, str], ...], str] = {}
-        for planned in batch:
-            rejection = self._plan_again(planned, findings.get(planned.finding), cluster)
-            if rejection is None and self.actions[planned.step.action].edits_configuration:
-                first_id = first_id_by_edit.setdefault(planned.step.parameters, planned.id)
-                if first_id != planned.id:
-                    rejection = Outcome(planned, Verdict.NOT_NEEDED, "an earlier step makes the same edit")
-            if rejection is not None:
-                rejections[planned.id] = rejection
+        rejections = self._reject_outdated_steps(batch, report, cluster)
+        still_planned = [planned for planned in batch if planned.id not in rejections]
+        rejections |= self._reject_repeated_edits(still_planned)
 
         valid_steps = [planned.step for planned in batch if planned.id not in rejections]
         shortages = lack_of_room(valid_steps, cluster, self.actions)
@@ -242,6 +275,33 @@ class Executor(Struct, frozen=True):
                 rejections[planned.id] = Outcome(planned, Verdict.REFUSED, message)
             if planned.id in rejections:
                 self._write_journal(journals.REFUSED, (planned, rejections[planned.id].words))
+        return rejections
+
+    def _reject_outdated_steps(
+        self, batch: Sequence[PlannedStep], report: Report, cluster: Cluster
+    ) -> dict[str, Outcome]:
+        """Return the outcome of each step that a plan from this fresh diagnosis would no longer have, by id."""
+        findings = {reported.id: reported for reported in report.findings}
+        rejections = {}
+        for planned in batch:
+            rejection = self._plan_again(planned, findings.get(planned.finding), cluster)
+            if rejection is not None:
+                rejections[planned.id] = rejection
+        return rejections
+
+    def _reject_repeated_edits(self, steps: Sequence[PlannedStep]) -> dict[str, Outcome]:
+        """Return the outcome of each step that repeats the configuration edit of an earlier step, by id.
+
+        Several findings can need the same edit, which would change nothing the second time.
+        """
+        rejections = {}
+        first_id_by_edit: dict[tuple[tuple[str, str], ...], str] = {}
+        for planned in steps:
+            if not self.actions[planned.step.action].edits_configuration:
+                continue
+            first_id = first_id_by_edit.setdefault(planned.step.parameters, planned.id)
+            if first_id != planned.id:
+                rejections[planned.id] = Outcome(planned, Verdict.NOT_NEEDED, "an earlier step makes the same edit")
         return rejections
 
     def _plan_again(self, planned: PlannedStep, reported: ReportedFinding | None, cluster: Cluster) -> Outcome | None:
@@ -259,12 +319,7 @@ class Executor(Struct, frozen=True):
             return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {new_steps.reason}")
         if any(is_same_step(planned.step, step) for step in new_steps):
             return None
-        # the step is for a symptom, which the repair of its cause may well have changed
-        if planned.cause is not None:
-            return Outcome(planned, Verdict.LEFT_OUT, "the step no longer applies after the repair of its cause")
-        has_same_action = any(step.action == planned.step.action for step in new_steps)
-        reason = "the step is no longer correct" if has_same_action else "a different repair is needed"
-        return Outcome(planned, Verdict.REFUSED, f"the cluster changed since the plan: {reason}", is_outdated=True)
+        return _outcome_of_replaced_step(planned, new_steps)
 
     async def _apply_batch(
         self, batch: Sequence[PlannedStep], cluster: Cluster, *, is_proven: bool
@@ -357,22 +412,28 @@ class Executor(Struct, frozen=True):
             if guard is not None and action.replaces_replicas:
                 guard.copied_from(step["stream"], step["leader"])
         except (RepairRefused, RepairFailed, RepairUncertain, DoctorError) as error:
-            message = str(error)
-            # The step counts as refused only if it surely changed nothing. Once it has begun, a failed or unanswered
-            # request may have had an effect. And even before a refusal, it may have replaced a file.
-            may_have_changed = action_io.has_begun and isinstance(error, RepairFailed | RepairUncertain)
-            if not may_have_changed and not action_io.has_replaced_file:
-                return self._refuse(planned, message)
-            if isinstance(error, RepairUncertain):
-                message += "; it is unknown whether the change was made"
-            self._write_journal(journals.FAILED, (planned, message))
-            return AppliedStep(planned, message, has_failed=True)
+            return self._record_error(planned, error, action_io)
         except BaseException:
             if action_io.has_begun:
                 self.session.dialogue.warn(f"The step was interrupted; {doctor_command('fix log')} shows the changes")
             raise
         self._write_journal(journals.DONE, (planned, message))
         return AppliedStep(planned, message)
+
+    def _record_error(self, planned: PlannedStep, error: Exception, action_io: StepIO) -> AppliedStep | Outcome:
+        """Write a step's error to the journal: as a refusal if the step surely changed nothing, else as a failure.
+
+        Once a step has begun, a request that failed or got no response may have had an effect. A step may also have
+        replaced a file before it refused to continue.
+        """
+        message = str(error)
+        request_may_have_worked = action_io.has_begun and isinstance(error, RepairFailed | RepairUncertain)
+        if not request_may_have_worked and not action_io.has_replaced_file:
+            return self._refuse(planned, message)
+        if isinstance(error, RepairUncertain):
+            message += "; it is unknown whether the change was made"
+        self._write_journal(journals.FAILED, (planned, message))
+        return AppliedStep(planned, message, has_failed=True)
 
     def _refuse(self, planned: PlannedStep, message: str) -> Outcome:
         """Write the refusal of a step to the journal, and return it as an outcome."""
@@ -382,9 +443,10 @@ class Executor(Struct, frozen=True):
     async def _audit_streams(
         self, results: Sequence[AppliedStep | Outcome], guard: ScalingGuard
     ) -> list[AppliedStep | Outcome]:
-        """Compare each scaled stream with its former state, and add that audit to the result of its step.
+        """Compare each scaled stream with its state before the scaling, and attach that audit to its step's result.
 
-        A scaling is rolled back if that removes a difference.
+        If a stream differs, and scaling it back removes the difference, the guard does so. Such a rollback is
+        written to the journal.
         """
         by_stream = {result.planned.step["stream"]: result for result in results if isinstance(result, AppliedStep)}
         failed_streams = {stream for stream, applied in by_stream.items() if applied.has_failed}
@@ -395,14 +457,7 @@ class Executor(Struct, frozen=True):
             if audit.is_rolled_back:
                 rolled_back.append((by_stream[stream].planned, f"rolled back: {audit.message}"))
         self._write_journal(journals.UNDONE, *rolled_back)
-
-        audited: list[AppliedStep | Outcome] = []
-        for result in results:
-            if isinstance(result, AppliedStep):
-                audited.append(replace(result, audit=audits.get(result.planned.step["stream"])))
-            else:
-                audited.append(result)
-        return audited
+        return [_with_stream_audit(result, audits) for result in results]
 
     async def undo(self, entries: Sequence[tuple[JournalEntry, JournalEntry]]) -> list[Undone]:
         """Undo steps of one action and one account concurrently. If they scaled streams, check the data afterwards.
@@ -425,9 +480,7 @@ class Executor(Struct, frozen=True):
             # only steps that scale streams have a guard
             if guard is None:
                 return results
-            stream_results = [(step["stream"], undone) for step, undone in zip(steps, results, strict=True)]
-            audits = await guard.audit([stream for stream, undone in stream_results if not undone.has_failed])
-        return [_with_audit(undone, audits.get(stream)) for stream, undone in stream_results]
+            return await _audit_undone_scalings(guard, steps, results)
 
     def _require_undo(self, action_name: str, cluster: Cluster) -> UndoFunction:
         """Return the undo of an action. Raises ``RepairRefused`` if it has none, or the cluster's state forbids it."""

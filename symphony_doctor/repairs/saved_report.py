@@ -53,30 +53,38 @@ def read_saved(path: Path) -> SavedReport:
 
 
 def limit_to_saved(report: Report, saved: SavedReport) -> tuple[Report, tuple[DeclinedStep, ...]]:
-    """Limit a fresh report to the findings of the saved one that still need the same repair.
+    """Limit a fresh report to the findings of a saved report that still need the same repair.
 
-    A saved finding without an action has no repair to compare, and stays if it still exists. Also return why the other
-    saved findings are not repaired.
+    Return the limited report, and a refusal for each saved finding whose repair no longer applies.
     """
     fresh_findings = {reported.id: reported for reported in report.findings}
     selected_ids: set[str] = set()
     refusals: list[DeclinedStep] = []
     for finding in saved.findings:
-        action, parameters = _first_action(finding)
-        fresh = fresh_findings.get(finding.id)
-        is_still_proposed = fresh is not None and _proposes(fresh, action, parameters)
-        if action is None or is_still_proposed:
+        refusal = _refusal_of(finding, fresh_findings.get(finding.id), saved.generated_at)
+        if refusal is None:
             selected_ids.add(finding.id)
-            continue
-        if fresh is None:
-            reason = "the finding no longer exists"
         else:
-            reason = f"the cluster changed since the report of {saved.generated_at}: it now needs a different repair"
-        refusals.append(
-            DeclinedStep(finding=finding.id, code=finding.code, problem=finding.title, action=action, reason=reason)
-        )
+            refusals.append(refusal)
     findings = tuple(reported for reported in report.findings if reported.id in selected_ids)
     return replace(report, findings=findings), tuple(refusals)
+
+
+def _refusal_of(finding: _Finding, fresh: ReportedFinding | None, saved_at: str) -> DeclinedStep | None:
+    """Return why the repair of a saved finding no longer applies; ``None`` if it does, or if the finding had none.
+
+    ``fresh`` is the same finding in a new diagnosis, or ``None`` if it is gone.
+    """
+    action, parameters = _first_action(finding)
+    if action is None:
+        return None
+    if fresh is None:
+        reason = "the finding no longer exists"
+    elif _proposes(fresh, action, parameters):
+        return None
+    else:
+        reason = f"the cluster changed since the report of {saved_at}: it now needs a different repair"
+    return DeclinedStep(finding=finding.id, code=finding.code, problem=finding.title, action=action, reason=reason)
 
 
 def _first_action(finding: _Finding) -> tuple[str | None, dict[str, str]]:

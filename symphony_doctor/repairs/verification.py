@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 
 from msgspec import Struct
@@ -43,15 +43,33 @@ async def verify_batch(
     cluster_before: Cluster,
     seconds: float,
 ) -> list[Outcome]:
-    """Diagnose until the findings of applied steps are gone without new errors, at most for ``seconds``.
+    """Wait at most ``seconds`` for applied steps to take effect, and return the outcome of each step, in order.
 
-    Return the outcome of each step, in order. An error is new if ``report_before`` and ``cluster_before``, from
-    before the
-    batch, do not explain it.
+    An outcome depends on whether the step's finding is gone, and whether there are new errors. ``report_before`` and
+    ``cluster_before`` are the diagnosis from before the batch, which shows the errors that are not new.
     """
     new_errors = _NewErrors([applied.planned.step for applied in batch], action, report_before, cluster_before)
-    in_effect = [applied for applied in batch if applied.audit is None or not applied.audit.is_rolled_back]
-    repaired_ids = {applied.planned.finding for applied in in_effect}
+    not_rolled_back = [applied for applied in batch if applied.audit is None or not applied.audit.is_rolled_back]
+    await _wait_for_effect(session, not_rolled_back, new_errors, seconds)
+
+    remaining = {reported.id: reported for reported in session.report.findings}
+    error_titles = _describe_new_errors(remaining.values(), new_errors, session.cluster)
+    outcomes = []
+    for applied in batch:
+        # a finding also disappears if the files of its node could not be read, which proves no repair
+        is_gone = applied.planned.finding not in remaining and not has_unread_files(applied.planned, session.report)
+        outcomes.append(_outcome_of(applied, action, is_finding_gone=is_gone, new_errors=error_titles))
+    return outcomes
+
+
+async def _wait_for_effect(
+    session: ChangeSession, steps: Sequence[AppliedStep], new_errors: _NewErrors, seconds: float
+) -> None:
+    """Repeat the diagnosis until the findings of these steps are gone and no new error exists, for at most ``seconds``.
+
+    Do not wait if each step has failed or needs a restart first, because time does not help then.
+    """
+    repaired_ids = {applied.planned.finding for applied in steps}
 
     def is_verified(report: Report) -> bool:
         for reported in report.findings:
@@ -59,53 +77,61 @@ async def verify_batch(
                 return False
         return True
 
-    # time does not help a step that has failed, or that needs a restart first
-    is_waiting_useless = all(applied.planned.step.waits or applied.has_failed for applied in in_effect)
+    is_waiting_useless = all(applied.planned.step.waits or applied.has_failed for applied in steps)
     await session.wait_for(is_verified, 0.0 if is_waiting_useless else seconds, goal="for the repair to take effect")
 
-    remaining = {reported.id: reported for reported in session.report.findings}
-    errors = [reported for reported in remaining.values() if new_errors.includes(reported, session.cluster)]
-    error_titles = "; ".join(f"{error.code} {error.finding.title}" for error in errors[:_MAX_LISTED_ERRORS])
-    outcomes = []
-    for applied in batch:
-        is_gone = applied.planned.finding not in remaining and not has_unread_files(applied.planned, session.report)
-        outcomes.append(_outcome_of(applied, action, is_finding_gone=is_gone, new_errors=error_titles))
-    return outcomes
+
+def _describe_new_errors(findings: Iterable[ReportedFinding], new_errors: _NewErrors, cluster: Cluster) -> str:
+    """Return the codes and titles of the first few findings that are new errors; empty if there are none."""
+    errors = [reported for reported in findings if new_errors.includes(reported, cluster)]
+    return "; ".join(f"{error.code} {error.finding.title}" for error in errors[:_MAX_LISTED_ERRORS])
 
 
 def _outcome_of(applied: AppliedStep, action: Action, *, is_finding_gone: bool, new_errors: str) -> Outcome:
     """Return the outcome of an applied step. ``new_errors`` lists the errors that appeared after it.
 
-    The first of these decides: data that a started server has deleted; a rollback or a difference in the audit, which
-    only a step that scaled a stream has; new errors; whether the finding is gone, even after a failure. ``WRITTEN``
-    means that the change ``waits`` for a restart.
+    Harm counts first: data that a started server has deleted, a scaled stream whose audit found differences, or new
+    errors. Only without any of these does it matter whether the step has removed its finding.
     """
     planned = applied.planned
-    message = applied.message
     if applied.losses:
-        return Outcome(planned, Verdict.WORSE, f"{message}; {applied.losses}")
+        return Outcome(planned, Verdict.WORSE, f"{applied.message}; {applied.losses}")
     audit = applied.audit
-    if audit is not None:
-        if audit.is_rolled_back:
-            return Outcome(planned, Verdict.ROLLED_BACK, audit.message)
-        if audit.differences:
-            message = f"{message}; {audit.message}. {_rollback_advice(planned, action)}"
-            return Outcome(planned, Verdict.WORSE, message, audit.differences)
-        if is_finding_gone or not applied.has_failed:
-            message = f"{message}; {audit.message}"
+    if audit is not None and audit.is_rolled_back:
+        return Outcome(planned, Verdict.ROLLED_BACK, audit.message)
+    if audit is not None and audit.differences:
+        message = f"{applied.message}; {audit.message}. {_rollback_advice(planned, action)}"
+        return Outcome(planned, Verdict.WORSE, message, audit.differences)
 
+    message = _message_with_clean_audit(applied, is_finding_gone=is_finding_gone)
     if new_errors:
-        message = f"{message}; new findings: {new_errors}. {_rollback_advice(planned, action)}"
-        return Outcome(planned, Verdict.WORSE, message)
-    # a step that stops nodes and fails halfway can remove its finding, and leave nodes down
-    is_half_done = applied.has_failed and bool(planned.step.stops)
-    if is_finding_gone and not is_half_done:
-        # a server that still runs with the former file is not repaired until it restarts
-        needs_restart = planned.step.waits and planned.step.afterwards
-        return Outcome(planned, Verdict.WRITTEN if needs_restart else Verdict.FIXED, message)
-    if applied.has_failed:
-        return Outcome(planned, Verdict.FAILED, message)
-    return Outcome(planned, Verdict.WRITTEN if planned.step.waits else Verdict.NOT_FIXED, message)
+        advice = _rollback_advice(planned, action)
+        return Outcome(planned, Verdict.WORSE, f"{message}; new findings: {new_errors}. {advice}")
+    return Outcome(planned, _verdict_without_harm(applied, is_finding_gone=is_finding_gone), message)
+
+
+def _message_with_clean_audit(applied: AppliedStep, *, is_finding_gone: bool) -> str:
+    """Return a step's message followed by that of its audit, if any. Omit the audit if the step failed to repair."""
+    has_failed_to_repair = applied.has_failed and not is_finding_gone
+    if applied.audit is None or has_failed_to_repair:
+        return applied.message
+    return f"{applied.message}; {applied.audit.message}"
+
+
+def _verdict_without_harm(applied: AppliedStep, *, is_finding_gone: bool) -> Verdict:
+    """Return the verdict of a step that caused no loss and no new error.
+
+    A step that reported a failure still counts as a success if its finding is gone, unless it stops nodes: it may then
+    have left them down. ``WRITTEN`` means that the change is on disk, and ``waits`` for a restart to take effect.
+    """
+    step = applied.planned.step
+    if applied.has_failed and (step.stops or not is_finding_gone):
+        return Verdict.FAILED
+    if not is_finding_gone:
+        return Verdict.WRITTEN if step.waits else Verdict.NOT_FIXED
+    # the file is right, but a server that still runs with the former file is not repaired until it restarts
+    needs_restart = step.waits and step.afterwards
+    return Verdict.WRITTEN if needs_restart else Verdict.FIXED
 
 
 def _rollback_advice(planned: PlannedStep, action: Action) -> str:
@@ -143,21 +169,35 @@ class _NewErrors:
 
     def includes(self, reported: ReportedFinding, cluster: Cluster) -> bool:
         """Tell whether a finding from the diagnosis after the steps is an error that they have caused."""
-        nodes = reported.finding.nodes
-        # a server that gets the JWT of an account misses its streams until the restart that follows
-        if nodes and self._nodes_to_restart.issuperset(nodes):
+        if self._are_about_to_restart(reported.finding.nodes):
             return False
-        if nodes and self._nodes_in_rollout.issuperset(nodes):
-            return False
+        # the fault is old, and has only become visible because the steps brought a node or a store back
         if self._revealed is not None and self._revealed.includes(reported, cluster):
             return False
-        # a symptom of an earlier fault can appear late
+        # the finding existed before, or is a late symptom of one that did
         if reported.id in self._earlier_ids or reported.cause in self._earlier_ids:
             return False
-        # a pending restart can take its severity from an earlier finding that it explains
-        own_severity = reported.finding.severity or self._severities.get(reported.code) or reported.severity
-        severity = own_severity if reported.finding.explains else reported.severity
-        return severity >= Severity.ERROR
+        return self._own_severity(reported) >= Severity.ERROR
+
+    def _are_about_to_restart(self, nodes: Collection[str]) -> bool:
+        """Tell whether all these nodes have a restart ahead, so that their errors are temporary. False without nodes.
+
+        A server that has just got the JWT of an account misses that account's streams until it restarts. Kubernetes
+        restarts pods when the steps have let a stalled rollout continue.
+        """
+        if not nodes:
+            return False
+        return self._nodes_to_restart.issuperset(nodes) or self._nodes_in_rollout.issuperset(nodes)
+
+    def _own_severity(self, reported: ReportedFinding) -> Severity:
+        """Return the severity of a finding, without what it inherits from the findings that it explains.
+
+        For example, the report shows a pending restart as an error if it explains an earlier error. That does not make
+        the pending restart a new error.
+        """
+        if not reported.finding.explains:
+            return reported.severity
+        return reported.finding.severity or self._severities.get(reported.code) or reported.severity
 
 
 def _nodes_to_restart_for_accounts(steps: Iterable[Step]) -> set[str | None]:

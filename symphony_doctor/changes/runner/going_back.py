@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from msgspec import Struct
 
@@ -69,28 +69,52 @@ async def go_back(change: Change, before: Cluster, steps: Sequence[ChangeStep], 
     await session.observe()
     setback = _assess_setback(session, before)
 
-    undo_results: list[Undoing] = []
-    for step in reversed(steps):
-        if step.is_final:
-            break  # it cannot be undone, so the steps before it must stay too
-        undo_results += await step.undo(change, setback)
+    undo_results = await _undo_steps(change, steps, setback)
     successes = [result for result in undo_results if not result.has_failed]
     actions = [checklist.marked(result.text, Verdict.DONE) for result in successes]
     problems = [result.text for result in undo_results if result.has_failed]
 
     nodes_with_restored_files = {result.node for result in successes}
-    for directory, stopped in tuple(session.launches.stopped.items()):
+    restarts = await _start_stopped_nodes(change, before, nodes_with_restored_files, checklist)
+    return WayBack((*actions, *restarts.actions), (*problems, *restarts.problems))
+
+
+async def _undo_steps(change: Change, steps: Sequence[ChangeStep], setback: Setback) -> list[Undoing]:
+    """Undo steps from the last one backwards. Stop at a final step: it cannot be undone, so earlier ones must stay."""
+    results: list[Undoing] = []
+    for step in reversed(steps):
+        if step.is_final:
+            break
+        results += await step.undo(change, setback)
+    return results
+
+
+async def _start_stopped_nodes(
+    change: Change, before: Cluster, nodes_with_restored_files: Container[str | None], checklist: Checklist
+) -> WayBack:
+    """Start the nodes that a failed change has stopped, and return what succeeded and what failed.
+
+    A node that already runs again is restarted only if its former files were restored, so that it loads them.
+    ``before`` is the cluster before the change.
+    """
+    actions = []
+    problems = []
+    for directory, stopped in tuple(change.session.launches.stopped.items()):
         name = stopped.shell.name
-        node = node_at(session.cluster, stopped.shell)
-        # a process that is starting may still come up, and the error of its step describes it
-        is_stopped = node is not None and node.is_down and directory not in session.launches.starting
-        if not is_stopped and name not in nodes_with_restored_files:
+        needs_start = _is_still_stopped(change.session, directory, stopped) or name in nodes_with_restored_files
+        if not needs_start:
             continue
         if problem := await _start_again(change, stopped, before):
             problems.append(problem)
         else:
             actions.append(checklist.marked(f"started again: {name}", Verdict.DONE))
     return WayBack(tuple(actions), tuple(problems))
+
+
+def _is_still_stopped(session: ChangeSession, directory: str, stopped: StoppedNode) -> bool:
+    """Tell whether the stopped node in ``directory`` is down, and has no starting process that may still come up."""
+    node = node_at(session.cluster, stopped.shell)
+    return node is not None and node.is_down and directory not in session.launches.starting
 
 
 def _assess_setback(session: ChangeSession, before: Cluster) -> Setback:

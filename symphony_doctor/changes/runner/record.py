@@ -111,18 +111,14 @@ class PlanRecord:
 def open_record(journal: Journal, job: Job, *, now: float | None = None) -> PlanRecord:
     """Return the record of a job's last plan, so that the command continues it. Return a new one if that is finished.
 
-    ``now`` is the present time in Unix seconds. If it is given, a plan without progress for ``RESUMABLE_SECONDS`` is
-    not
-    continued either.
+    ``now`` is the present time in Unix seconds. If it is given, a plan that has made no progress for
+    ``RESUMABLE_SECONDS`` is not continued either.
     """
     cluster_entries = [entry for entry in journal.entries() if entry.parameters.get("identity") == job.cluster]
-    job_entries = [entry for entry in cluster_entries if entry.parameters.get("job") == job.digest]
-    if not job_entries:
+    plan_entries = _entries_of_last_plan(cluster_entries, job)
+    if not plan_entries:
         return PlanRecord(journal, job)
-    # the steps of a plan have the IDs PLAN-1, PLAN-2 and so on
-    plan_id, _, _ = job_entries[-1].step.rpartition("-")
-    plan_entries = [entry for entry in job_entries if entry.step.startswith(f"{plan_id}-")]
-    # another job can have started a node that this plan has left stopped
+    # A later job may have started a node that this plan left stopped. The record must include such starts.
     end_of_plan = cluster_entries.index(plan_entries[-1])
     later_entries = cluster_entries[end_of_plan:]
     record = PlanRecord(journal, job, _with_later_starts(plan_entries, later_entries))
@@ -130,6 +126,18 @@ def open_record(journal: Journal, job: Job, *, now: float | None = None) -> Plan
     is_unfinished = any(entry.phase != journals.DONE for entry in record.last.values())
     is_recent = now is None or _is_recent(plan_entries, now)
     return record if is_unfinished and is_recent else PlanRecord(journal, job)
+
+
+def _entries_of_last_plan(entries: Sequence[JournalEntry], job: Job) -> list[JournalEntry]:
+    """Return the journal entries of the last plan that ran for a job; empty if the job has never run.
+
+    The ID of a step is the ID of its plan and a number, as in PLAN-1 and PLAN-2.
+    """
+    job_entries = [entry for entry in entries if entry.parameters.get("job") == job.digest]
+    if not job_entries:
+        return []
+    plan_id, _, _ = job_entries[-1].step.rpartition("-")
+    return [entry for entry in job_entries if entry.step.startswith(f"{plan_id}-")]
 
 
 def _with_later_starts(

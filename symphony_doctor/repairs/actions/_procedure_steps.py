@@ -82,31 +82,61 @@ async def compose_contents(steps: Sequence[Executable], action_io: ActionIO) -> 
     # by node and path, the content that the steps so far will have written
     latest_contents: dict[tuple[str | None, str], bytes] = {}
     for step in steps:
-        files: Contents = {}
-        if isinstance(step, CopyConfiguration):
-            configuration = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
-            target_shell = shell_of_node(action_io, step.node)
-            source_shell = shell_of_node(action_io, step.source)
-            tls_copies = await copies_like(source_shell, target_shell, configuration)
-            files = {**configuration, **{copy.path: copy for copy in tls_copies}}
-        elif isinstance(step, DeriveConfiguration):
-            derived_files = await derive_files(step, action_io.node)
-            files = {file.path: file.content for file in derived_files}
-        elif isinstance(step, Edit) and step.change is not None:
-            node = action_io.node(step.node or "")
-            path = node.path(step.files[0])
-            old_content = latest_contents.get((step.node, path)) or await node.read(path)
-            if old_content is None:
-                raise RepairRefused(f"{path} no longer exists")
-            new_content = edited(old_content, path, step.change)
-            if new_content == old_content:
-                raise RepairRefused(f"the edit of {step.change.key} would not change {path} on {step.node}")
-            files = {path: new_content}
+        files = await _compose_files(step, action_io, nodes_with_new_identity, latest_contents)
         files_of_steps.append(files)
         for path, content in files.items():
             if isinstance(content, bytes):
                 latest_contents[step.node, path] = content
     return files_of_steps
+
+
+async def _compose_files(
+    step: Executable,
+    action_io: ActionIO,
+    nodes_with_new_identity: frozenset[str],
+    latest_contents: Mapping[tuple[str | None, str], bytes],
+) -> Contents:
+    """Return the files that a step will write, by path; none unless it copies, derives or edits a configuration."""
+    if isinstance(step, CopyConfiguration):
+        return await _copied_configuration(step, action_io, nodes_with_new_identity)
+    if isinstance(step, DeriveConfiguration):
+        derived_files = await derive_files(step, action_io.node)
+        return {file.path: file.content for file in derived_files}
+    if isinstance(step, Edit):
+        return await _edited_file(step, action_io, latest_contents)
+    return {}
+
+
+async def _copied_configuration(
+    step: CopyConfiguration, action_io: ActionIO, nodes_with_new_identity: frozenset[str]
+) -> Contents:
+    """Return the configuration files that a node gets from the step's source node, and the TLS files they need."""
+    configuration = await action_io.configuration(step.node or "", step.source, nodes_with_new_identity)
+    target_shell = shell_of_node(action_io, step.node)
+    source_shell = shell_of_node(action_io, step.source)
+    tls_copies = await copies_like(source_shell, target_shell, configuration)
+    return {**configuration, **{copy.path: copy for copy in tls_copies}}
+
+
+async def _edited_file(
+    step: Edit, action_io: ActionIO, latest_contents: Mapping[tuple[str | None, str], bytes]
+) -> Contents:
+    """Return the path and the new content of the file that a step edits; nothing if the step specifies no change.
+
+    ``latest_contents`` has what earlier steps will have written, by node and path. The edit builds on that, or else on
+    the file on disk. Raises ``RepairRefused`` if the file is missing, or if the edit would change nothing.
+    """
+    if step.change is None:
+        return {}
+    node = action_io.node(step.node or "")
+    path = node.path(step.files[0])
+    old_content = latest_contents.get((step.node, path)) or await node.read(path)
+    if old_content is None:
+        raise RepairRefused(f"{path} no longer exists")
+    new_content = edited(old_content, path, step.change)
+    if new_content == old_content:
+        raise RepairRefused(f"the edit of {step.change.key} would not change {path} on {step.node}")
+    return {path: new_content}
 
 
 async def paths_to_replace(
@@ -119,31 +149,49 @@ async def paths_to_replace(
     """
     # by host and path
     replaced: dict[tuple[str, str], Replaced] = {}
-    step_id = action_io.mark
     for step, files in zip(steps, files_of_steps, strict=True):
         name = changed_node(step)
-        backup_by_path = {path: f"{path}.before-{step_id}" for path in files}
         if isinstance(step, Move):
+            moved = await _replaced_by_move(step, steps, action_io)
+            replaced.setdefault((action_io.node(name).host, moved.path), moved)
+        for path, backup in _backup_paths(step, files, action_io).items():
             node = action_io.node(name)
-            path = node.path(step.path)
-            # A procedure can create a missing directory only so that its move succeeds. That directory belongs to root,
-            # so it counts as new, and an undo does not bring it back.
-            is_new = MakeDirectory(step.path, node=name) in steps and not await node.exists(path)
-            target = node.path(path_as_text(step.target, step_id))
-            replaced.setdefault((node.host, path), Replaced(name, path, kept=target, is_new=is_new))
-        elif isinstance(step, CopyFiles):
-            backup_by_path = _replaced_by_copy(step, action_io)
-
-        for path, backup in backup_by_path.items():
-            node = action_io.node(name)
-            # the undo of a directory includes the members that were copied into it
-            has_members = isinstance(step, CopyFiles) and bool(step.members)
-            parents = PurePosixPath(path).parents if has_members else ()
-            is_covered = any((node.host, str(covering)) in replaced for covering in (path, *parents))
-            if not is_covered:
+            is_recorded = any((node.host, covering) in replaced for covering in _covering_paths(step, path))
+            if not is_recorded:
                 is_new = not await node.exists(path)
                 replaced[node.host, path] = Replaced(name, path, kept=backup, is_new=is_new)
     return tuple(replaced.values())
+
+
+async def _replaced_by_move(step: Move, all_steps: Sequence[Executable], action_io: ActionIO) -> Replaced:
+    """Return the undo record of a move: the path that is moved away, with the move's target as its backup.
+
+    A procedure can create a missing directory only so that its move succeeds. That directory belongs to root, so it
+    is recorded as new, and an undo does not bring it back.
+    """
+    name = changed_node(step)
+    node = action_io.node(name)
+    path = node.path(step.path)
+    is_new = MakeDirectory(step.path, node=name) in all_steps and not await node.exists(path)
+    target = node.path(path_as_text(step.target, action_io.mark))
+    return Replaced(name, path, kept=target, is_new=is_new)
+
+
+def _backup_paths(step: Executable, files: Contents, action_io: ActionIO) -> Mapping[str, str]:
+    """Map each path that a step copies to, or each of the ``files`` that it writes, to the path of its backup."""
+    if isinstance(step, CopyFiles):
+        return _replaced_by_copy(step, action_io)
+    return {path: f"{path}.before-{action_io.mark}" for path in files}
+
+
+def _covering_paths(step: Executable, path: str) -> list[str]:
+    """Return the paths whose undo would also undo what a step writes to ``path``.
+
+    That is the path itself. If the step copies single members into a directory, each parent directory counts too.
+    """
+    if isinstance(step, CopyFiles) and step.members:
+        return [path, *map(str, PurePosixPath(path).parents)]
+    return [path]
 
 
 def _replaced_by_copy(step: CopyFiles, action_io: ActionIO) -> dict[str, str]:
@@ -165,8 +213,7 @@ async def execute_step(step: Executable, files: Contents, action_io: ActionIO, a
     """Execute one typed step of a procedure on its node.
 
     ``files`` are the contents that were composed for a step that writes configuration files. A ``Wait`` step waits
-    for
-    the health of the ``awaited_node``, or of the whole cluster if that is empty.
+    until the ``awaited_node`` is healthy, or the whole cluster if no node is named.
     """
     if isinstance(step, Wait):
         await action_io.until_healthy(step.codes.split(","), step.minutes * 60.0, awaited_node)

@@ -146,9 +146,7 @@ def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, 
         return Refusal("nothing shows that the account was deleted. If its JWT was lost, reissue it")
     if not all(node.is_up for node in cluster.nodes):
         return NOT_ALL_UP
-    streams: set[str] = set()
-    for node in cluster.nodes:
-        streams.update(stream.name for stream in items_of(node.stream_directories) if stream.account == account)
+    streams = _streams_on_disk(cluster, account)
     step = Step(
         action="account.purge",
         parameters=(("account", account), _servers_parameter(cluster)),
@@ -160,6 +158,14 @@ def _plan_purge(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, 
         confirm=account,
     )
     return (step,)
+
+
+def _streams_on_disk(cluster: Cluster, account: str) -> set[str]:
+    """Return the names of an account's streams that have a directory on any node."""
+    streams: set[str] = set()
+    for node in cluster.nodes:
+        streams.update(stream.name for stream in items_of(node.stream_directories) if stream.account == account)
+    return streams
 
 
 def _was_deleted(account: str, cluster: Cluster) -> bool:

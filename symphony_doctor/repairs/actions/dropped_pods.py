@@ -16,7 +16,7 @@ from symphony_doctor.repairs.actions._shared import DIAGNOSE_AGAIN
 from symphony_doctor.repairs.step_io import StepIO
 from symphony_doctor.safety.only_copies import OnlyCopy, lost_with
 from symphony_doctor.safety.removal import plan_removal
-from symphony_doctor.safety.scaled_down import dropped_pods
+from symphony_doctor.safety.scaled_down import DroppedPod, dropped_pods
 
 
 def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
@@ -29,18 +29,13 @@ def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
     if not pods or system is None:
         return Refusal(f"no pod beyond spec.replicas is known to be a peer. {DIAGNOSE_AGAIN}")
     names = join_names(pod.name for pod in pods)
-    risks = lost_with(cluster, Operation.REMOVE, [pod.server for pod in pods])
-    if lost_data := [risk.words for risk in risks if isinstance(risk, OnlyCopy)]:
+    if lost_data := _data_only_on(cluster, pods):
         return Refusal(f"without {names}, the cluster would lose {first_few(lost_data, 3)}. Scale back first")
 
     # the step names only the last pod, and its removal includes the other dropped pods
     last_pod = pods[-1]
-    # without reports of the servers, the step waits for the system account, and is planned again with it
-    has_server_reports = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
-    if has_server_reports:
-        removal = plan_removal(cluster, last_pod.label, has_access=lambda _: True)
-        if isinstance(removal, Refusal):
-            return removal
+    if refusal := _refusal_to_remove(cluster, last_pod):
+        return refusal
     step = Step(
         action=remove.name,
         parameters=(("peer", last_pod.server),),
@@ -57,6 +52,25 @@ def _plan(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] | Refusal:
         confirm=last_pod.name,
     )
     return (step,)
+
+
+def _data_only_on(cluster: Cluster, pods: list[DroppedPod]) -> list[str]:
+    """Return a description of each stream or consumer that exists only on these pods."""
+    risks = lost_with(cluster, Operation.REMOVE, [pod.server for pod in pods])
+    return [risk.words for risk in risks if isinstance(risk, OnlyCopy)]
+
+
+def _refusal_to_remove(cluster: Cluster, pod: DroppedPod) -> Refusal | None:
+    """Return why a pod cannot be removed from the cluster; ``None`` if no reason is known.
+
+    The answer needs the servers' JetStream reports, which need the system account. Without them nothing is refused
+    yet: the step is planned again once the doctor has that account.
+    """
+    has_server_reports = any(isinstance(node.jetstream, Seen) for node in cluster.nodes)
+    if not has_server_reports:
+        return None
+    removal = plan_removal(cluster, pod.label, has_access=lambda _: True)
+    return removal if isinstance(removal, Refusal) else None
 
 
 async def _apply(step: Step, action_io: ActionIO) -> str:

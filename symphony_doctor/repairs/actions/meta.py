@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from symphony_doctor.formats.nats.api_responses import Confirmation, Group, Jsz
 from symphony_doctor.jetstream import meta_peers
@@ -51,22 +51,42 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     peer_id = parameters.get("peer_id", "")
     if reason := _why_not_stale(cluster, name):
         return Refusal(reason)
-    if outvoted := [loss.name for loss in Holdings(cluster).outvoted_streams()]:
-        return Refusal(
-            f"{first_few(outvoted, 3)} could then elect an empty replica, and lose the messages in memory. "
-            f"If {name} cannot return, use `join --replace` or `remove-node`, which ask you to confirm that loss"
-        )
+    if refusal := _refuse_if_memory_is_lost(cluster, name):
+        return refusal
 
     views_by_node = meta_views(cluster)
     if not views_by_node:
         # no server was asked; the step itself asks the leader before it removes the peer
         return (removal_step(name, peer_id, system, quorum_of(cluster).size),)
-    leader_views = [view for node, view in views_by_node.items() if view.leader == _server_name(cluster, node)]
-    if len(leader_views) != 1:
+    leader_view = _diagnosed_leader_view(cluster, views_by_node)
+    if leader_view is None:
         return Refusal(
             "no single meta leader confirms that the peer is offline. Start the nodes that are down", NODE_DOWN
         )
-    leader_view = leader_views[0]
+    if refusal := _refuse_unless_unreachable(leader_view, name, peer_id):
+        return refusal
+    return (removal_step(name, peer_id, system, leader_view.size),)
+
+
+def _refuse_if_memory_is_lost(cluster: Cluster, name: str) -> Refusal | None:
+    """Refuse to remove the peer ``name`` if a stream in memory could then elect an empty replica as its leader."""
+    outvoted = [loss.name for loss in Holdings(cluster).outvoted_streams()]
+    if not outvoted:
+        return None
+    return Refusal(
+        f"{first_few(outvoted, 3)} could then elect an empty replica, and lose the messages in memory. "
+        f"If {name} cannot return, use `join --replace` or `remove-node`, which ask you to confirm that loss"
+    )
+
+
+def _diagnosed_leader_view(cluster: Cluster, views_by_node: Mapping[str, MetaView]) -> MetaView | None:
+    """Return the meta group as its leader sees it; ``None`` unless exactly one server reports itself as leader."""
+    leader_views = [view for node, view in views_by_node.items() if view.leader == _server_name(cluster, node)]
+    return leader_views[0] if len(leader_views) == 1 else None
+
+
+def _refuse_unless_unreachable(leader_view: MetaView, name: str, peer_id: str) -> Refusal | None:
+    """Refuse the removal of a server unless the meta leader lists it as a peer, and has lost contact with it."""
     matching = [replica for replica in leader_view.replicas if _is_peer(replica.name, name, peer_id)]
     if not matching:
         return Refusal(f"{peer_id or name} is not a peer of the meta group. {DIAGNOSE_AGAIN}")
@@ -75,7 +95,7 @@ def _plan_remove(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         return Refusal(
             f"the meta leader had contact with {name} {peer.active:.0f} s ago. Never remove a peer that still responds"
         )
-    return (removal_step(name, peer_id, system, leader_view.size),)
+    return None
 
 
 def removal_step(name: str, peer_id: str, system: str, size: int) -> Step:
@@ -138,20 +158,29 @@ async def _apply_remove(step: Step, action_io: ActionIO) -> str:
     if await _responds(action_io, name):
         raise RepairRefused(f"{name} responds now. Never remove a peer that still responds")
     view = _view_of_leader(await _read_meta_views(action_io))
-    matching = [replica for replica in view.replicas if _is_peer(replica.name, name, peer_id)]
-    if not matching:
-        raise RepairRefused(f"the cluster changed since the plan: {peer_id or name} is not a peer of the meta group")
-    peer = matching[0]
-    # ``active`` is the time since the last contact, in nanoseconds. It is 0 if the leader has never heard the peer, as
-    # when that was the former leader: the servers need minutes to mark a killed peer as offline
-    has_lost_contact = peer.offline or not peer.active or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS
-    if peer.current or not has_lost_contact:
-        raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
-    action_io.began({"peer": name, "peer_id": peer.peer, "cluster_size": view.cluster_size})
-    await _remove_peer(action_io, name, peer.peer)
+    confirmed_id = _confirm_unreachable(view, name, peer_id)
+    action_io.began({"peer": name, "peer_id": confirmed_id, "cluster_size": view.cluster_size})
+    await _remove_peer(action_io, name, confirmed_id)
     message = f"{name} is no longer a peer"
     warning = await meta_peers.store_removal(client_of(action_io), view.leader)
     return f"{message}. {warning}" if warning else message
+
+
+def _confirm_unreachable(leader_view: Group, name: str, peer_id: str) -> str:
+    """Return the ID of a peer after checking that the meta leader has no contact with it. Raises ``RepairRefused``.
+
+    The servers need minutes to mark a killed peer as offline, so a long silence counts too. So does no contact at all,
+    which a new leader reports about a former leader that was killed.
+    """
+    matching = [replica for replica in leader_view.replicas if _is_peer(replica.name, name, peer_id)]
+    if not matching:
+        raise RepairRefused(f"the cluster changed since the plan: {peer_id or name} is not a peer of the meta group")
+    peer = matching[0]
+    # ``active`` is the time since the last contact in nanoseconds, or 0 if there has been none
+    has_lost_contact = peer.offline or not peer.active or peer.active > timing.LOST_QUORUM * timing.NANOSECONDS
+    if peer.current or not has_lost_contact:
+        raise RepairRefused(f"the meta leader has contact with {name}. Never remove a peer that still responds")
+    return peer.peer
 
 
 async def _remove_peer(action_io: ActionIO, name: str, peer_id: str) -> None:
@@ -166,50 +195,88 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
     """Plan to force a quorum among the running servers, and to remove all other peers from the meta group.
 
     This is the last resort after a majority is permanently lost. The parameter ``lost`` must name exactly the peers
-    that
-    do not run, and all running servers must support META.RESCUE.
+    that do not run, and all running servers must support META.RESCUE.
     """
     system = system_account(cluster)
     if system is None:
         return Refusal(_NO_SYSTEM_ACCOUNT)
     views = meta_views(cluster)
     running = running_nodes(cluster)
-    # after an interrupted rescue, a minority has a leader for five minutes, and the lost peers still count
-    has_leader_with_majority = any(view.leader and len(running) > view.size // 2 for view in views.values())
-    if has_leader_with_majority:
+    if _has_leader_with_majority(views, len(running)):
         return Refusal(f"the meta group has a leader, so a rescue is not needed. {DIAGNOSE_AGAIN}")
+    lost_option = parameters.get("lost", "")
+    advice = with_doctor_commands(_REPLACE_ADVICE) if lost_option else "Start a majority of the nodes"
+    if reason := _why_rescue_is_impossible(running, views):
+        return Refusal(f"{reason}. {advice}")
 
-    advice = with_doctor_commands(_REPLACE_ADVICE) if parameters.get("lost") else "Start a majority of the nodes"
+    old_size = max(view.size for view in views.values())
+    absent = _absent_peers(cluster, views, _server_names(cluster, running))
+    declared_lost = _peers_declared_lost(lost_option, absent, views)
+    if refusal := _refuse_if_recoverable(cluster, absent, declared_lost, len(running), _majority_of(old_size)):
+        return refusal
+    return (_rescue_step(cluster, system, running, absent, old_size),)
+
+
+def _majority_of(size: int) -> int:
+    return size // 2 + 1
+
+
+def _server_names(cluster: Cluster, nodes: Sequence[Node]) -> set[str | None]:
+    return {_server_name(cluster, node.name) for node in nodes}
+
+
+def _has_leader_with_majority(views: Mapping[str, MetaView], running_count: int) -> bool:
+    """Tell whether a server reports a meta leader while a majority of the peers runs.
+
+    A leader alone does not prove that the group is healthy. After an interrupted rescue, a minority keeps its forced
+    leader for five minutes, although the lost peers have not been removed.
+    """
+    return any(view.leader and running_count >= _majority_of(view.size) for view in views.values())
+
+
+def _why_rescue_is_impossible(running: Sequence[Node], views: Mapping[str, MetaView]) -> str:
+    """Return why the running nodes cannot force a quorum; empty if they can.
+
+    Each of them must have reported its view of the meta group, and must support META.RESCUE.
+    """
     unread_nodes = [node.name for node in running if node.name not in views]
     if unread_nodes or not views:
         unread = ", ".join(unread_nodes) or "the servers"
-        return Refusal(f"the meta group state of {unread} was not read, which needs the system account. {advice}")
+        return f"the meta group state of {unread} was not read, which needs the system account"
     too_old = [node.name for node in running if not _supports_rescue(node)]
     if too_old:
-        return Refusal(f"{', '.join(too_old)}: servers before 2.15 do not support META.RESCUE. {advice}")
+        return f"{', '.join(too_old)}: servers before 2.15 do not support META.RESCUE"
+    return ""
 
-    size = max(view.size for view in views.values())
-    old_quorum = size // 2 + 1
-    new_quorum = len(running) // 2 + 1
-    running_servers = {_server_name(cluster, node.name) for node in running}
-    absent = _absent_peers(cluster, views, running_servers)
-    declared_lost = frozenset(split_names(parameters.get("lost", "")))
+
+def _peers_declared_lost(lost_option: str, absent: list[str], views: Mapping[str, MetaView]) -> frozenset[str]:
+    """Return the peers that the user has named with ``--lost``. ``absent`` are the peers that do not run.
+
+    If a minority has a leader, an earlier rescue was interrupted, and may have removed some of the named peers already.
+    Those are omitted, so that the same command can be repeated.
+    """
+    names = frozenset(split_names(lost_option))
     if any(view.leader for view in views.values()):
-        # the interrupted rescue may have removed some of them
-        declared_lost &= frozenset(absent)
-    if refusal := _refuse_if_recoverable(cluster, absent, declared_lost, len(running), old_quorum):
-        return refusal
-    step = Step(
+        return names.intersection(absent)
+    return names
+
+
+def _rescue_step(cluster: Cluster, system: str, running: Sequence[Node], absent: list[str], old_size: int) -> Step:
+    """Return the step that shrinks a meta group of ``old_size`` peers to the running ones, and removes the absent."""
+    old_quorum = _majority_of(old_size)
+    new_quorum = _majority_of(len(running))
+    running_servers = sorted(name for name in _server_names(cluster, running) if name)
+    return Step(
         action="meta.rescue",
         parameters=(
             ("lost", ",".join(absent)),
             ("quorum_needed", str(new_quorum)),
-            ("servers", ",".join(sorted(name for name in running_servers if name))),
+            ("servers", ",".join(running_servers)),
         ),
         title=f"Force a quorum of {new_quorum} in the meta group and remove {', '.join(absent)} permanently",
         where="the meta group",
         changes=(
-            f"quorum of the meta group: {old_quorum} of {size} -> {new_quorum} of {len(running)}",
+            f"quorum of the meta group: {old_quorum} of {old_size} -> {new_quorum} of {len(running)}",
             "writes that had not reached the remaining servers are lost",
             f"{', '.join(absent)} must never start again with the present storage",
             *_describe_lost_streams(cluster, absent),
@@ -218,7 +285,6 @@ def _plan_rescue(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step,
         access=Access(system, (_JSZ, _PING, _REMOVE, _RESCUE)),
         confirm=cluster.name,
     )
-    return (step,)
 
 
 def _absent_peers(cluster: Cluster, views: Mapping[str, MetaView], running_servers: set[str | None]) -> list[str]:
@@ -285,11 +351,7 @@ async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
     lost = step["lost"].split(",")
     surviving_servers = set(step["servers"].split(","))
     views = await _confirm_outage(action_io, lost, surviving_servers)
-    # without a leader every server lists all peers, itself too
-    peer_id_by_name = {}
-    for view in views.values():
-        for replica in view.replicas:
-            peer_id_by_name[replica.name] = replica.peer
+    peer_id_by_name = _peer_ids(views)
     unforeseen = set(peer_id_by_name) - surviving_servers - set(lost)
     if unforeseen:
         raise RepairRefused(f"the cluster changed since the plan: {', '.join(sorted(unforeseen))} is also a peer")
@@ -305,6 +367,14 @@ async def _apply_rescue(step: Step, action_io: ActionIO) -> str:
     return f"the meta group has a leader again, and {', '.join(lost)} {verb} removed"
 
 
+def _peer_ids(views: Mapping[str, Group]) -> dict[str, str]:
+    """Return the ID of each meta peer by its name. Without a leader, every server lists all peers, including itself."""
+    peer_id_by_name: dict[str, str] = {}
+    for view in views.values():
+        peer_id_by_name.update((replica.name, replica.peer) for replica in view.replicas)
+    return peer_id_by_name
+
+
 async def _force_leader(action_io: ActionIO, quorum: int, server_count: int) -> None:
     """Lower the quorum of the meta group, and wait for its election. Raises ``RepairFailed``."""
     confirmed, errors = await client_of(action_io).change_all(_RESCUE, {"quorum_needed": quorum}, server_count)
@@ -315,9 +385,10 @@ async def _force_leader(action_io: ActionIO, quorum: int, server_count: int) -> 
 
 
 async def _confirm_outage(action_io: ActionIO, lost: list[str], servers: set[str]) -> dict[str, Group]:
-    """Check that exactly the planned ``servers`` respond, and have no leader but a forced one. Return their views.
+    """Check just before a rescue that the outage is still as planned. Return each server's view of the meta group.
 
-    ``lost`` are the servers that the user has declared lost. Raises ``RepairRefused``.
+    Raises ``RepairRefused`` if one of the ``lost`` servers responds, if the responding servers are not exactly
+    ``servers``, or if they have elected a leader. A leader that an interrupted rescue has forced is accepted.
     """
     for name in lost:
         if await _responds(action_io, name):
