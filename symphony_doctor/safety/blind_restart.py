@@ -5,13 +5,13 @@ The restart loads a signing key, with which the doctor can then use the system a
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 
 from symphony_doctor.model import timing
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import Replica, unlisted_accounts
+from symphony_doctor.model.jetstream import Replica, Stream, StreamState, unlisted_accounts
 from symphony_doctor.model.lookup import streams_with_rebuilt_index
 from symphony_doctor.model.quorum import has_gateways, quorum_of
 from symphony_doctor.model.raft import peer_id
@@ -28,21 +28,28 @@ def is_blind(cluster: Cluster) -> bool:
 
 
 def needs_pause(cluster: Cluster, lost: Collection[str]) -> bool:
-    """Tell whether the restart that gives the doctor the system account may interrupt the cluster's quorum.
+    """Tell whether the doctor must accept a brief loss of quorum for the restart that gives it the system account.
 
-    It may if waiting for a safe moment cannot help, because the only missing peers never return: the ``lost`` nodes,
-    or stale peers. Their removal needs the system account. It never may with gateways or a replicated memory stream.
+    Normally it waits until all peers are up before it restarts a node. Waiting cannot help if the missing peers never
+    return, and removing them needs the system account first. ``lost`` are the nodes that are permanently lost. The loss
+    of quorum is never accepted in a cluster with gateways, or with a replicated stream in memory.
     """
-    lacks_peers = any(node.is_down for node in cluster.nodes) or quorum_of(cluster).size > cluster.size
-    surviving = [node for node in cluster.nodes if node.name not in lost]
-    are_survivors_connected = all(node.is_up and not is_cut_off(cluster, node) for node in surviving)
-    if not lacks_peers or not are_survivors_connected:
+    if not _lacks_only_lost_peers(cluster, lost):
         return False
-    # a replica in memory starts empty, and its group can then need every peer to elect a leader
-    has_replicated_memory_stream = any(
-        not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams
-    )
-    return not has_replicated_memory_stream and not has_gateways(cluster)
+    return not _has_replicated_memory_stream(cluster) and not has_gateways(cluster)
+
+
+def _lacks_only_lost_peers(cluster: Cluster, lost: Collection[str]) -> bool:
+    """Tell whether the meta group misses peers, although all nodes except the ``lost`` ones are up and connected."""
+    has_stale_peers = quorum_of(cluster).size > cluster.size
+    lacks_peers = has_stale_peers or any(node.is_down for node in cluster.nodes)
+    surviving = [node for node in cluster.nodes if node.name not in lost]
+    return lacks_peers and all(node.is_up and not is_cut_off(cluster, node) for node in surviving)
+
+
+def _has_replicated_memory_stream(cluster: Cluster) -> bool:
+    """Tell whether a replicated stream is in memory. After a restart, its election can need every one of its peers."""
+    return any(not stream.config.is_file and stream.config.num_replicas != 1 for stream in cluster.streams)
 
 
 def consent_to_restart(cluster: Cluster, node: Node, *, pauses: bool) -> Consent:
@@ -67,14 +74,8 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
     """
     name = node.name
     cluster = gate.cluster
-    if not node.is_up and _is_outside_meta_group(cluster, node):
-        return f"{name} is not a peer of the meta group"
-    if cannot_start(node) or unit_obstacle(cluster, node):
-        return f"{name} cannot start with its present configuration"
-    if denied_data(node):
-        return f"{name} cannot use a part of its data, because another user owns it"
-    if is_cut_off(cluster, node):
-        return f"{name} is cut off, so it could not pass the key on"
+    if reason := _why_unfit_to_load_key(cluster, node):
+        return reason
     if streams := _streams_stored_only_on(cluster, node):
         return f"{name} must not {operation} now: no other node has the files of {streams[0]}"
     if risk := _risk_of_incomplete_leader(cluster, node):
@@ -82,6 +83,19 @@ def restart_obstacle(gate: Gate, node: Node, operation: Operation, *, pauses: bo
     accepted_risks = consent_to_restart(cluster, node, pauses=pauses)
     if refusals := gate.without_consent((name,), operation, accepted_risks):
         return f"{name} must not {operation} now: {refusals[0].clause}"
+    return ""
+
+
+def _why_unfit_to_load_key(cluster: Cluster, node: Node) -> str:
+    """Return why a node would not start as a working peer that can pass a signing key on; empty if it would."""
+    if not node.is_up and _is_outside_meta_group(cluster, node):
+        return f"{node.name} is not a peer of the meta group"
+    if cannot_start(node) or unit_obstacle(cluster, node):
+        return f"{node.name} cannot start with its present configuration"
+    if denied_data(node):
+        return f"{node.name} cannot use a part of its data, because another user owns it"
+    if is_cut_off(cluster, node):
+        return f"{node.name} is cut off, so it could not pass the key on"
     return ""
 
 
@@ -152,14 +166,14 @@ def _is_outside_meta_group(cluster: Cluster, node: Node) -> bool:
 def _streams_stored_only_on(cluster: Cluster, node: Node) -> list[str]:
     """Return the names of the replicated streams whose files only this running node still has.
 
-    While it restarts, the other nodes could elect an empty leader. Only complete listings of their disks count.
+    While it restarts, the other nodes could elect an empty leader. A stream counts only if the doctor has listed the
+    directories of its account on all other nodes, because otherwise it may have missed a replica.
     """
-    others = [other for other in cluster.nodes if other is not node]
-    if not node.is_up or not all(isinstance(other.stream_directories, Seen) for other in others):
+    if not node.is_up:
         return []
-    partly_listed_accounts: set[str] = set()
-    for other in others:
-        partly_listed_accounts.update(unlisted_accounts(other.stream_directories))
+    partly_listed_accounts = _partly_listed_accounts(other for other in cluster.nodes if other is not node)
+    if partly_listed_accounts is None:
+        return []
     replicated = (stream for stream in cluster.streams if stream.config.num_replicas > 1)
     return [
         stream.name
@@ -168,22 +182,36 @@ def _streams_stored_only_on(cluster: Cluster, node: Node) -> list[str]:
     ]
 
 
-def is_cut_off(cluster: Cluster, node: Node) -> bool:
-    """Tell whether a node is up, leads no replicated stream, and all leaders of its replicas cannot reach it.
+def _partly_listed_accounts(nodes: Iterable[Node]) -> set[str] | None:
+    """Return the accounts whose stream directories some node has not fully listed; ``None`` if a disk was not read."""
+    accounts: set[str] = set()
+    for node in nodes:
+        if not isinstance(node.stream_directories, Seen):
+            return None
+        accounts.update(unlisted_accounts(node.stream_directories))
+    return accounts
 
-    False if no leader reports a replica on the node.
+
+def is_cut_off(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node is up but isolated: it leads no replicated stream, and no leader of its replicas reaches it.
+
+    False if no leader reports a replica on the node, because nothing shows an isolation then.
     """
     if not node.is_up:
         return False
     replicas: list[Replica] = []
-    for stream in cluster.streams:
-        state = stream.state
-        if not stream.by_leader or state is None or not state.replicas:
-            continue  # only the leader of a replicated stream reports its contact with the replicas
+    for state in _reports_of_leaders(cluster):
         if state.leader == node.peer_name:
             return False
         replicas.extend(replica for replica in state.replicas if replica.name == node.peer_name)
     return bool(replicas) and all(_is_unreachable(replica) for replica in replicas)
+
+
+def _reports_of_leaders(cluster: Cluster) -> Iterator[StreamState]:
+    """Yield the state of each replicated stream whose leader reported it. Only a leader knows who it can reach."""
+    for stream in cluster.streams:
+        if stream.by_leader and stream.state is not None and stream.state.replicas:
+            yield stream.state
 
 
 def _is_unreachable(replica: Replica) -> bool:
@@ -201,14 +229,14 @@ def lacking_files(cluster: Cluster, node: Node) -> list[str]:
     stream_names = []
     for stream in cluster.streams:
         if not stream.config.is_file or stream.account in partly_listed_accounts:
-            continue
-        if StreamKey(stream.account, stream.name) in on_disk:
-            continue
-        if stream.by_leader and stream.state is not None:
-            may_lead = stream.state.leader == node.peer_name
-        else:
-            # the leader is unknown, so it can be any node with a replica
-            may_lead = node.name in stream.assigned
-        if may_lead:
+            continue  # it has no directory anyway, or the listing may have missed it
+        if StreamKey(stream.account, stream.name) not in on_disk and _may_lead(node, stream):
             stream_names.append(stream.name)
     return stream_names
+
+
+def _may_lead(node: Node, stream: Stream) -> bool:
+    """Tell whether a node leads a stream. If the leader is unknown, any node with an assigned replica may be it."""
+    if stream.by_leader and stream.state is not None:
+        return stream.state.leader == node.peer_name
+    return node.name in stream.assigned

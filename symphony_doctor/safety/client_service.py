@@ -27,13 +27,22 @@ def failed_nodes(before: Cluster, now: Cluster) -> dict[str, str]:
         earlier = earlier_nodes.get(node.directory)
         if node.directory is None or earlier is None:
             continue  # the node cannot be matched with one that was up before
-        # without a quorum, every node looks cut off
-        is_cut_off = node.is_up and gate_now.has_quorum and not gate_now.serves((node.name,))
+
         if node.is_down:
             failures[node.directory] = f"{node.name} is down"
-        elif is_cut_off and gate_before.has_quorum and gate_before.serves((earlier.name,)):
+        elif _is_cut_off(gate_now, node) and _serves_with_quorum(gate_before, earlier):
             failures[node.directory] = f"{node.name} is cut off from the other nodes"
     return failures
+
+
+def _is_cut_off(gate: Gate, node: Node) -> bool:
+    """Tell whether a node is up but not part of the working cluster. False without a quorum, when all nodes look so."""
+    return node.is_up and gate.has_quorum and not gate.serves((node.name,))
+
+
+def _serves_with_quorum(gate: Gate, node: Node) -> bool:
+    """Tell whether the cluster has a quorum, and a node is a working part of it."""
+    return gate.has_quorum and gate.serves((node.name,))
 
 
 def lost_writes(before: Cluster, now: Cluster) -> Iterator[str]:

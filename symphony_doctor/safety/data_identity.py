@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from symphony_doctor.model.access import account_signers
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.configuration import SymphonyConfig
 from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.file_times import is_written_since_start
@@ -60,24 +61,34 @@ def _nats_identity(node: Node) -> Identity | None:
 
 
 def _symphony_identity(node: Node) -> Identity | None:
-    """Return the identity that the seeds and JWTs in a node's symphony.config have.
+    """Return the identity in a node's symphony.config: the keys that may sign accounts, and the accounts it names.
 
-    ``None`` if the file was not read, or has neither a valid JWT nor a seed of an operator.
+    The signers come from the valid operator JWTs and the operator seeds. Return ``None`` if the file has neither, or
+    was not read.
     """
     if not isinstance(node.symphony_config, Seen):
         return None
     config = node.symphony_config.value
     tokens = [located.value for located in config.tokens]
     operators = _valid_operators(tokens)
-    seed_keys = {seed.public_key for seed in config.seeds if seed.kind in {"operator", "account"}}
+    seed_keys = _operator_and_account_keys(config)
     operator_seed_keys = {key for key in seed_keys if not is_account_key(key)}
     signers = account_signers(operators).union(operator_seed_keys)
     if not signers:
         return None
-    system_accounts = [token.system_account for token in operators if token.system_account]
-    system_account = system_accounts[0] if system_accounts else None
     all_keys = seed_keys.union(token.subject for token in tokens)
-    return Identity(signers, system_account, accounts=frozenset(filter(is_account_key, all_keys)))
+    accounts = frozenset(filter(is_account_key, all_keys))
+    return Identity(signers, _system_account_named_by(operators), accounts=accounts)
+
+
+def _operator_and_account_keys(config: SymphonyConfig) -> set[str]:
+    """Return the public keys of the operator seeds and account seeds in a symphony.config."""
+    return {seed.public_key for seed in config.seeds if seed.kind in {"operator", "account"}}
+
+
+def _system_account_named_by(operators: Iterable[Token]) -> str | None:
+    """Return the system account in the first operator JWT that names one."""
+    return next((token.system_account for token in operators if token.system_account), None)
 
 
 def _running_identity(node: Node) -> Identity | None:
@@ -106,6 +117,15 @@ def _has_meta_group_of(node: Node, system_account: str) -> bool:
 def _rejects_login(node: Node) -> bool:
     """Tell whether a server has rejected the doctor's user, or has not taken it for one of the system account."""
     return any(isinstance(login, Missing) and login.reason in _REJECTIONS for login in (node.server, node.ping))
+
+
+def _has_other_symphony_account(identity: Identity, refused_streams: Iterable[StreamKey]) -> bool:
+    """Tell whether an identity has a Symphony account of its own, and refuses the one with Symphony's stored buckets.
+
+    ``refused_streams`` are the streams on a node whose accounts the identity does not trust.
+    """
+    names_symphony_account = bool(identity.accounts - {identity.system_account})
+    return names_symphony_account and any(key.name in SYSTEM_BUCKETS for key in refused_streams)
 
 
 class DataIdentity:
@@ -209,24 +229,35 @@ class DataIdentity:
     def _runs_with_foreign_identity(self, node: Node) -> bool:
         """Tell whether a running server has started with another identity than that of the data on its node.
 
-        The server's report decides if there is one. Otherwise its store must have a second meta group, and the time
-        at which nats.config was written shows whether the server has loaded the right or the wrong file.
+        It has if it reports the identity of another cluster. Otherwise the evidence must include a second meta group in
+        its store, which a server begins when it starts with another system account.
         """
         running_identity = _running_identity(node)
         if running_identity is not None and self._is_of_other_cluster(node, running_identity):
             return True
-        # a server that has started with another system account has begun a second meta group
-        stored_system_accounts = self._system_accounts_on(node)
-        has_second_meta_group = len(stored_system_accounts) > 1 and self.system_account in stored_system_accounts
-        if not has_second_meta_group:
+        if not self._has_second_meta_group(node):
             return False
-        if running_identity is not None:
-            return running_identity.system_account != self.system_account and self._was_member(node)
-        is_written_after_start = is_written_since_start(self._cluster, node, NATS)  # None if unknown
+        if running_identity is None:
+            return self._has_loaded_foreign_file(node)
+        return running_identity.system_account != self.system_account and self._was_member(node)
+
+    def _has_second_meta_group(self, node: Node) -> bool:
+        """Tell whether a node's store has a meta group of the data's system account, and one of another account."""
+        stored_system_accounts = self._system_accounts_on(node)
+        return len(stored_system_accounts) > 1 and self.system_account in stored_system_accounts
+
+    def _has_loaded_foreign_file(self, node: Node) -> bool:
+        """Infer from the time of its last write whether a server started with a nats.config of another identity.
+
+        If the file is foreign now, the server has loaded it if it was written before the start. If the file is right
+        now, it may have been restored only after the start. A former member that rejects the login confirms that.
+        """
+        is_written_after_start = is_written_since_start(self._cluster, node, NATS)
+        if is_written_after_start is None:
+            return False  # one of the two times is unknown
         if NATS in self.foreign_files.get(node.name, ()):
-            return is_written_after_start is False  # the server has loaded the foreign file
-        # the file is right, but may have been restored only after the server's start
-        return bool(is_written_after_start) and _rejects_login(node) and self._was_member(node)
+            return not is_written_after_start
+        return is_written_after_start and _rejects_login(node) and self._was_member(node)
 
     def _was_member(self, node: Node) -> bool:
         """Tell whether a node has streams that its nats.config trusts, and no user streams of another identity."""
@@ -238,11 +269,11 @@ class DataIdentity:
         )
 
     def _is_of_other_cluster(self, node: Node, identity: Identity) -> bool:
-        """Tell whether an identity is that of another cluster than the one whose data a node has.
+        """Tell whether an identity belongs to another cluster than the data on a node does.
 
-        It must refuse streams on the node, and also a system account or the system buckets there. So an operator that
-        has only lost a signing key does not count. Nor does an identity under which users have streams, because a
-        person may have chosen between two installations.
+        The identity must refuse the account of a stream on the node. That alone also happens when an operator has lost
+        a signing key, so it must refuse the cluster's own accounts too. An identity under which users have streams is
+        never foreign, because a person may have chosen between two installations.
         """
         refused_accounts = self._accounts_refused_by(identity)
         if not refused_accounts:
@@ -251,11 +282,8 @@ class DataIdentity:
         if not refused_streams or self._is_identity_of_data(identity):
             return False
         other_system_accounts = self._system_accounts_on(node) - {identity.system_account}
-        if not refused_accounts.isdisjoint(other_system_accounts):
-            return True
-        # without the meta group of another system account, only another Symphony account shows another cluster
-        names_symphony_account = bool(identity.accounts - {identity.system_account})
-        return names_symphony_account and any(key.name in SYSTEM_BUCKETS for key in refused_streams)
+        refuses_stored_system_account = not refused_accounts.isdisjoint(other_system_accounts)
+        return refuses_stored_system_account or _has_other_symphony_account(identity, refused_streams)
 
     def _is_identity_of_data(self, identity: Identity) -> bool:
         """Tell whether an identity trusts an account with user streams, or else one with any streams.
@@ -291,14 +319,19 @@ class DataIdentity:
             identity = identity_in(node, NATS)
             if former_account is None or identity is None or identity.system_account is None:
                 continue  # no replacement is known on this node
-            if not held_streams(node) or not will_be_clustered(node, self._cluster):
-                continue  # nothing depends on a meta group there
-            is_former_of_other_operator = former_account in self._accounts_refused_by(identity)
-            if is_former_of_other_operator and self._is_identity_of_data(identity):
-                continue  # the replacement has corrected the file
+            if not self._needs_meta_group(node) or self._is_correction(former_account, identity):
+                continue
             if self._count_nodes_that_used(former_account) > self._count_nodes_that_used(identity.system_account):
                 return former_account
         return None
+
+    def _needs_meta_group(self, node: Node) -> bool:
+        """Tell whether a node has streams and will start clustered, so that its data depends on a meta group."""
+        return bool(held_streams(node)) and will_be_clustered(node, self._cluster)
+
+    def _is_correction(self, former_account: str, identity: Identity) -> bool:
+        """Tell whether ``identity`` fits the data, while the system account that it replaced is of another operator."""
+        return former_account in self._accounts_refused_by(identity) and self._is_identity_of_data(identity)
 
     def _count_nodes_that_used(self, system_account: str) -> int:
         return sum(_has_meta_group_of(node, system_account) for node in self._cluster.nodes)

@@ -90,16 +90,21 @@ def nats_models(cluster: Cluster, node: Node) -> list[tuple[str, NatsConfig]]:
     nor is one that has lost a setting which its server uses.
     """
     peers = [peer for peer in cluster.nodes if peer is not node and isinstance(peer.nats_config, Seen)]
-    protections_per_peer = [tls_protections(peer.nats_config.get()) for peer in peers]
     models = []
-    for peer, protections in zip(peers, protections_per_peer, strict=True):
+    for peer in _without_weaker_tls(peers):
         config = peer.nats_config.get()
-        # for sets, < means a proper subset
-        has_weaker_tls = any(protections < other_protections for other_protections in protections_per_peer)
         has_lost_settings = bool(dropped_from_nats_config(cluster, peer))
-        if _is_intact(peer, config) and not has_weaker_tls and not has_lost_settings:
+        if _is_intact(peer, config) and not has_lost_settings:
             models.append((peer.name, config))
     return sorted(models, key=_written_at)
+
+
+def _without_weaker_tls(nodes: Sequence[Node]) -> Iterator[Node]:
+    """Yield the nodes, except those whose nats.config has only a proper subset of another one's TLS protections."""
+    protections_per_node = [tls_protections(node.nats_config.get()) for node in nodes]
+    for node, protections in zip(nodes, protections_per_node, strict=True):
+        if not any(protections < other_protections for other_protections in protections_per_node):
+            yield node
 
 
 def tls_protections(config: NatsConfig) -> set[str]:
@@ -136,26 +141,45 @@ def _nats_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
     """Return the nats.config of a node as a damaged file, if it is unusable or the files of its peers reveal faults.
 
     The faults are lines that prevent a start, keys that only this file lacks, and a damaged identity. The intact files
-    of the peers are the models to compare with. A file with includes is not compared. A file that looks intact is
-    compared only with several models, or with an older one.
+    of the peers are the models to compare with.
     """
     models = nats_models(cluster, node)
     peer_names = tuple(name for name, _ in models)
     if is_unusable(node.nats_config):
         return DamagedFile(NATS, peer_names)
-    if not models or not isinstance(node.nats_config, Seen) or _includes_files(node.nats_config.value):
-        return None
-    config = node.nats_config.value
     peer_configs = [model for _, model in models]
-    if _is_intact(node, config) and not _can_overrule(config, peer_configs):
+    if not _is_nats_config_comparable(node, peer_configs):
         return None
+    config = node.nats_config.get()
     oldest_peer_config = peer_configs[0]
-    faulty_lines = set(_refused_lines(node, config, oldest_peer_config))
-    unusable_places = unusable_listeners(node, config, peer_configs, taken_ports(node, cluster.nodes))
-    faulty_lines.update(map(_line_of, unusable_places))
+    faulty_lines = _lines_that_prevent_start(cluster, node, peer_configs)
     if faulty_lines or lacking_keys(config, peer_configs) or _has_damaged_nats_identity(config, oldest_peer_config):
-        return DamagedFile(NATS, peer_names, tuple(sorted(faulty_lines)))
+        return DamagedFile(NATS, peer_names, faulty_lines)
     return None
+
+
+def _is_nats_config_comparable(node: Node, models: Sequence[NatsConfig]) -> bool:
+    """Tell whether differences between a node's nats.config and the ``models``, its peers' files, count as damage.
+
+    They do not if the file was not read, or includes other files. If the file looks intact, the mistake could be in a
+    model instead, so the models must be the better evidence: several files, or an older one.
+    """
+    if not models or not isinstance(node.nats_config, Seen) or _includes_files(node.nats_config.value):
+        return False
+    config = node.nats_config.value
+    return not _is_intact(node, config) or _can_overrule(config, models)
+
+
+def _lines_that_prevent_start(cluster: Cluster, node: Node, models: Sequence[NatsConfig]) -> tuple[int, ...]:
+    """Return the numbers of the lines in a node's nats.config that the server refuses, or cannot listen on.
+
+    ``models`` are the intact files of its peers, the oldest first.
+    """
+    config = node.nats_config.get()
+    lines = set(_refused_lines(node, config, models[0]))
+    unusable_places = unusable_listeners(node, config, models, taken_ports(node, cluster.nodes))
+    lines.update(map(_line_of, unusable_places))
+    return tuple(sorted(lines))
 
 
 def _can_overrule(config: NatsConfig | SymphonyConfig, models: Sequence[NatsConfig | SymphonyConfig]) -> bool:
@@ -175,20 +199,27 @@ def lacking_keys(config: NatsConfig, models: Sequence[NatsConfig]) -> list[KeyPa
     ``listen`` for ``port``. A setting whose value the doctor could not resolve counts as set.
     """
     present_paths = _paths_with_blocks(config.settings) | {unknown.path for unknown in config.unknown}
-    has_store = config.jetstream is not None and config.jetstream.store_dir is not None
     lacking = []
     for path in sorted(_shared_paths(models) - present_paths):
         block = path[:-1]
-        key = path[-1]
         is_outermost = not block or block in present_paths
-        if not is_outermost or path[0] in OF_ONE_MACHINE:
-            continue
-        if key == "store_dir" and has_store:
-            continue  # the file sets it in another place
-        siblings = {other[-1] for other in present_paths if other[:-1] == block}
-        if not is_set_otherwise(key, siblings):
+        describes_one_machine = path[0] in OF_ONE_MACHINE
+        if is_outermost and not describes_one_machine and not _has_equivalent(config, path, present_paths):
             lacking.append(path)
     return lacking
+
+
+def _has_equivalent(config: NatsConfig, path: KeyPath, present_paths: Iterable[KeyPath]) -> bool:
+    """Tell whether a file that lacks the key at ``path`` sets the same thing in another form or place.
+
+    ``present_paths`` are the keys that the file has. For example, ``listen`` replaces ``port`` in the same block.
+    """
+    block = path[:-1]
+    key = path[-1]
+    if key == "store_dir" and config.jetstream is not None and config.jetstream.store_dir is not None:
+        return True
+    keys_in_block = {other[-1] for other in present_paths if other[:-1] == block}
+    return is_set_otherwise(key, keys_in_block)
 
 
 def _shared_paths(configs: Sequence[NatsConfig | SymphonyConfig]) -> set[KeyPath]:
@@ -222,25 +253,30 @@ def _paths_with_blocks(settings: Iterable[Setting]) -> set[KeyPath]:
 
 
 def _refused_lines(node: Node, config: NatsConfig, model: NatsConfig) -> Iterator[int]:
-    """Yield the line numbers of the first setting that prevents a start, if the peer's file ``model`` can correct it.
-
-    The model cannot correct a setting that it has with the same value, nor the path of a TLS file that exists.
-    """
+    """Yield the line numbers of the first setting that prevents a start, if the peer's file ``model`` can fix it."""
     problem = first_problem(node, config)
     if problem is None:
         return
     line = _line_of(problem.where)
-    model_values = {(setting.path, setting.shown) for setting in model.settings}
     settings_on_line = [setting for setting in config.settings if _line_of(setting.where) == line]
-    if any(_names_own_tls_file(config, setting) for setting in settings_on_line):
-        return
-    if any((setting.path, setting.shown) in model_values for setting in settings_on_line):
+    if not _can_correct(model, config, settings_on_line):
         return
     if settings_on_line or problem.message.startswith("unknown field"):
         yield line
     else:
         # no setting is on that line, so the problem concerns a block that begins there
         yield from _differing_lines_of_block(config, model, line)
+
+
+def _can_correct(model: NatsConfig, config: NatsConfig, settings: Sequence[Setting]) -> bool:
+    """Tell whether the values in a peer's file, the ``model``, could correct these settings of ``config``.
+
+    They cannot if a setting is the path of a TLS file that exists, or if the model has the same value.
+    """
+    if any(_names_own_tls_file(config, setting) for setting in settings):
+        return False
+    model_values = {(setting.path, setting.shown) for setting in model.settings}
+    return not any((setting.path, setting.shown) in model_values for setting in settings)
 
 
 def _names_own_tls_file(config: NatsConfig, setting: Setting) -> bool:
@@ -276,19 +312,26 @@ def unusable_listeners(
     """
     places = []
     for block, listen in _listeners(config).items():
-        place_by_key = {setting.path[-1]: setting.where for setting in config.settings if setting.path[:-1] == block}
-        place_of_host = place_by_key.get("listen") or place_by_key.get("host", "")
-        place_of_port = place_by_key.get("listen") or place_by_key.get("port", "")
         if listen.host and _is_malformed(listen.host):
-            places.append(place_of_host)
+            places.append(_place_of_address_part(config, block, "host"))
         if listen.port in taken:
-            places.append(place_of_port)
-        if _is_reserved(listen.port):
-            peer_listeners = [_listeners(model).get(block) for model in models]
-            peers_use_free_ports = all(peer is not None and peer.port >= FIRST_FREE_PORT for peer in peer_listeners)
-            if models and peers_use_free_ports and not _has_started_with(node, config):
-                places.append(place_of_port)
-    return [place for place in places if place]
+            places.append(_place_of_address_part(config, block, "port"))
+        is_unusually_low = _is_reserved(listen.port) and _all_use_unprivileged_port(models, block)
+        if is_unusually_low and not _has_started_with(node, config):
+            places.append(_place_of_address_part(config, block, "port"))
+    return list(filter(None, places))
+
+
+def _place_of_address_part(config: NatsConfig, block: KeyPath, key: str) -> str:
+    """Return where a block sets its ``host`` or ``port``: in ``listen``, which has both, or in that key; else empty."""
+    place_by_key = {setting.path[-1]: setting.where for setting in config.settings if setting.path[:-1] == block}
+    return place_by_key.get("listen") or place_by_key.get(key, "")
+
+
+def _all_use_unprivileged_port(configs: Sequence[NatsConfig], block: KeyPath) -> bool:
+    """Tell whether each of the files sets a port of 1024 or above in this block. False if there are no files."""
+    listeners = [_listeners(config).get(block) for config in configs]
+    return bool(listeners) and all(listen is not None and listen.port >= FIRST_FREE_PORT for listen in listeners)
 
 
 def _is_reserved(port: int | None) -> bool:
@@ -337,13 +380,17 @@ def _has_damaged_nats_identity(config: NatsConfig, model: NatsConfig) -> bool:
     """
     if not _are_jwts_valid(config):
         return True
-    identity_keys = {setting.path for setting in config.settings if setting.path[0] in IDENTITY}
-    model_keys = {setting.path for setting in model.settings if setting.path[0] in IDENTITY}
-    if model_keys - identity_keys:
+    lacking_paths = _identity_paths(model) - _identity_paths(config)
+    if lacking_paths:
         return True
     if config.system_account is None or model.system_account is None:
         return False
     return config.system_account.value != model.system_account.value
+
+
+def _identity_paths(config: NatsConfig) -> set[KeyPath]:
+    """Return the paths of the settings that make up the identity in a nats.config."""
+    return {setting.path for setting in config.settings if setting.path[0] in IDENTITY}
 
 
 def _line_of(where: str) -> int:
@@ -370,33 +417,42 @@ def _symphony_damage(cluster: Cluster, node: Node) -> DamagedFile | None:
     """Return the symphony.config of a node as a damaged file, if it is unusable or its peers' files reveal faults.
 
     The faults are a reserved UI port, and settings, seeds or JWTs that only this file lacks. The intact files of the
-    peers are the models to compare with. A file that looks intact is compared only with several models, or with an
-    older one.
+    peers are the models to compare with.
     """
     models = _symphony_models(cluster, node)
     peer_names = tuple(name for name, _ in models)
     if is_unusable(node.symphony_config):
         return DamagedFile(SYMPHONY, peer_names)
-    if not models or not isinstance(node.symphony_config, Seen):
-        return None
-    config = node.symphony_config.value
     peer_configs = [model for _, model in models]
-    is_intact = config.has_identity and not _has_garbled_key(config, peer_configs)
-    if is_intact and not _can_overrule(config, peer_configs):
+    if not _is_symphony_config_comparable(node, peer_configs):
         return None
     port_setting = reserved_ui_port(cluster, node)
     if port_setting is not None:
         return DamagedFile(SYMPHONY, peer_names, (_line_of(port_setting.where),))
-    lacking_paths = _shared_paths(peer_configs) - _paths_with_blocks(config.settings)
+    lacking_paths = _shared_paths(peer_configs) - _paths_with_blocks(node.symphony_config.get().settings)
     if lacking_paths or has_damaged_identity(cluster, node):
         return DamagedFile(SYMPHONY, peer_names)
     return None
 
 
-def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
-    """Return network.uiport of a node if it is below 1024, unlike that of its peers, and may not work.
+def _is_symphony_config_comparable(node: Node, models: Sequence[SymphonyConfig]) -> bool:
+    """Tell whether differences between a node's symphony.config and the ``models``, its peers' files, count as damage.
 
-    It may not work if the process runs while the UI is unreachable, or if the node has not started with this file yet.
+    They do not if the file was not read. If the file looks intact, the mistake could be in a model instead, so the
+    models must be the better evidence: several files, or an older one.
+    """
+    if not models or not isinstance(node.symphony_config, Seen):
+        return False
+    config = node.symphony_config.value
+    is_intact = config.has_identity and not _has_garbled_key(config, models)
+    return not is_intact or _can_overrule(config, models)
+
+
+def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
+    """Return the setting network.uiport of a node if it names a privileged port that may not work; else ``None``.
+
+    A port below 1024 needs privileges, which the process may have. So it counts only if no peer uses such a port,
+    and nothing shows that it works: the process runs without a reachable UI, or has not started with this file yet.
     """
     peer_configs = [peer_config for _, peer_config in _symphony_models(cluster, node)]
     if not peer_configs or not isinstance(node.symphony_config, Seen):
@@ -404,10 +460,14 @@ def reserved_ui_port(cluster: Cluster, node: Node) -> Setting | None:
     config = node.symphony_config.value
     if not _is_reserved(config.ui_port) or any(_is_reserved(peer_config.ui_port) for peer_config in peer_configs):
         return None
-    is_port_closed = isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
-    if is_port_closed or not _has_started_with(node, config):
+    if _runs_without_ui(node) or not _has_started_with(node, config):
         return config.setting("network.uiport")
     return None
+
+
+def _runs_without_ui(node: Node) -> bool:
+    """Tell whether a node's process runs, but its UI is unreachable."""
+    return isinstance(node.ui, Missing) and node.ui.state is State.UNREACHABLE and node.has_process
 
 
 def _symphony_models(cluster: Cluster, node: Node) -> list[tuple[str, SymphonyConfig]]:

@@ -146,32 +146,43 @@ class Consent(Struct, frozen=True):
     def covers(self, refusal: Objection, effects: Stopping) -> bool:
         """Tell whether the accepted risks override a refusal of the gate to a stop with these predicted ``effects``.
 
-        They do if the plan has announced this kind of refusal and does not exclude its danger. They also do if all
-        the nodes are down already, and stopping such nodes is allowed. Otherwise the kind of refusal decides:
-
-        - Lost data in memory: ``losses`` must name every stopping node, or ``lost_items`` all of that data.
-        - Unknown effects: ``unknown`` must be set, and the meta group must keep its quorum.
-        - Unavailable streams or consumers: ``pauses`` must be set, and no other replica may be down or behind.
+        They do if the confirmed plan has announced this kind of refusal, if the nodes are down already and stopping
+        such nodes is allowed, or if the person has accepted the very cost that the refusal names.
         """
         is_announced = refusal.ground in self.planned and refusal.danger not in self.excluded_dangers
-        if is_announced:
-            return True
         are_all_down = set(effects.down) == set(effects.nodes)
-        if self.down and are_all_down:
-            return True
+        return is_announced or (self.down and are_all_down) or self._accepts_cost(refusal, effects)
+
+    def _accepts_cost(self, refusal: Objection, effects: Stopping) -> bool:
+        """Tell whether the person has accepted the cost that a refusal names: lost memory, unknown effects or a pause.
+
+        Unknown effects are acceptable only while the meta group keeps its quorum. No other kind of refusal is.
+        """
         if refusal.ground is Ground.MEMORY:
-            is_named = bool(refusal.items) and self.lost_items.issuperset(refusal.items)
-            return is_named or self.losses.issuperset(effects.nodes)
+            return self._accepts_loss_of_memory(refusal.items, effects.nodes)
         if refusal.ground is Ground.UNKNOWN:
             return self.unknown and effects.keeps_quorum
         if refusal.ground is Ground.REPLICAS:
-            # a pause is accepted if a stream has no third replica, but not if one is down or behind
-            are_other_replicas_in_sync = all(
-                stopped.left == stopped.stream.config.num_replicas - 1 for stopped in effects.unavailable
-            )
-            # effects.consumers are the consumers that lack a replica even before the stop
-            return self.pauses and are_other_replicas_in_sync and not effects.consumers
+            return self.pauses and _are_other_replicas_healthy(effects)
         return self.pauses and refusal.ground is Ground.SINGLE_COPY
+
+    def _accepts_loss_of_memory(self, items: Sequence[str], nodes: Iterable[str]) -> bool:
+        """Tell whether the loss of all these ``items`` is accepted, or that of everything in the ``nodes``' memory."""
+        are_items_accepted = bool(items) and self.lost_items.issuperset(items)
+        return are_items_accepted or self.losses.issuperset(nodes)
+
+
+def _are_other_replicas_healthy(effects: Stopping) -> bool:
+    """Tell whether a stop interrupts streams only because they have too few replicas, not because one is faulty.
+
+    A stream with two replicas pauses whenever one of them stops, which a person can accept. If a stream with three
+    replicas pauses, another replica is down or behind.
+    """
+    have_streams_all_others = all(
+        stopped.left == stopped.stream.config.num_replicas - 1 for stopped in effects.unavailable
+    )
+    consumers_lacking_a_replica = effects.consumers
+    return have_streams_all_others and not consumers_lacking_a_replica
 
 
 OUTAGE: Final = Consent(planned=frozenset(Ground))
@@ -232,18 +243,25 @@ class Gate:
             return tuple(self._objections_to_start(nodes))
         effects = self.stopping(nodes)
         if operation is Operation.STOP:
-            # a stopped pod still exists, so its start neither waits for the StatefulSet nor gets its template
+            # A stop keeps the pod, unlike a restart. So it does not matter whether the StatefulSet could recreate it.
             effects = replace(effects, awaited_pods=(), failing_template=())
         edit_refusals = tuple(self._refusals_of_edits(nodes))
         if self.serves(nodes):
             return (*objections(effects), *edit_refusals)
-        # the other nodes work without these already, or there are no others, so only harm that outlasts the stop counts
+        return (*self._refusals_of_persistent_harm(nodes, effects), *edit_refusals)
+
+    def _refusals_of_persistent_harm(self, nodes: tuple[str, ...], effects: Stopping) -> tuple[Objection, ...]:
+        """Return the reasons not to stop nodes on which no other node relies, given the ``effects`` of that stop.
+
+        The cluster already works without these nodes, or has no others, so the stop costs no availability. Only harm
+        that outlasts the stop counts, such as lost data or a start that would fail, and any doubt about such a loss.
+        """
         persistent_grounds = {Ground.MEMORY, Ground.VOLUME, Ground.NEXT_START, Ground.CONFIGURATION, Ground.LOADING}
         risks = Prediction(self.cluster).forecast(Operation.RESTART, nodes).risks
         persistent_harms = [refusal for refusal in objections(effects) if refusal.ground in persistent_grounds]
         possible_losses = [risk for risk in risks if not isinstance(risk, Loss)]
         doubts = [Objection(Ground.UNKNOWN, danger_words(risk)) for risk in possible_losses]
-        return (*self._refusals_of_last_peer(nodes), *persistent_harms, *doubts, *edit_refusals)
+        return (*self._refusals_of_last_peer(nodes), *persistent_harms, *doubts)
 
     def _refusals_of_edits(self, nodes: tuple[str, ...]) -> Iterator[Objection]:
         """Yield a refusal for each of these nodes whose edited files would drop a setting at its next start.

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
 
 from msgspec import Struct
 
-from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.cluster import Cluster, ConfiguredRoute, Node
 from symphony_doctor.model.container_files import is_in_container
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.identity import Token
+from symphony_doctor.model.jetstream import Assignment, StreamDirectory
 from symphony_doctor.model.lookup import items_of, meta_view
 from symphony_doctor.model.raft import name_of_peer, peer_id
 from symphony_doctor.safety.next_start import store_in_use
@@ -54,16 +56,22 @@ def _operator_tokens(node: Node) -> list[Token]:
 
 
 def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
-    """Tell whether the files of the nodes have different identities, or this node's store is from another cluster.
+    """Tell whether the files of the nodes have different identities, or this node's store is from another cluster."""
+    return _do_identities_differ(cluster) or _has_store_of_other_cluster(cluster, node)
 
-    An identity is the operator, with the system account that its JWT names. A store is from another cluster if it has
-    streams, but no directory for the system account of any other node.
-    """
+
+def _do_identities_differ(cluster: Cluster) -> bool:
+    """Tell whether the nodes' files name different operators, or operator JWTs with different system accounts."""
     for keys_of in (operators_of, _signed_system_accounts):
         key_sets = {keys_of(member) for member in cluster.nodes}
-        key_sets.discard(frozenset())  # the files of such a node have no identity
+        key_sets.discard(frozenset())  # a node whose files have no identity contradicts no other node
         if len(key_sets) > 1:
             return True
+    return False
+
+
+def _has_store_of_other_cluster(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node's store has streams, but no directory for the system account of any other node."""
     stored_streams = stream_directories(node)
     if not stored_streams or not isinstance(node.store, Seen):
         return False
@@ -78,28 +86,36 @@ def has_identity_conflict(cluster: Cluster, node: Node) -> bool:
 def made_alone(cluster: Cluster, node: Node) -> dict[StreamKey, str]:
     """Return the replicated streams that a member recreated while it ran alone, each with its Raft group's name.
 
-    The signs: its nats.config has no routes, and its disk has a stream with one replica that the other nodes assign to
-    it as one of several. Such a copy has other messages under the same sequences, and no server notices that after the
-    node has rejoined.
+    A node runs alone if its nats.config has no routes. A stream that it has recreated then has other messages than
+    the cluster's replicas under the same sequences, and no server notices that after the node has rejoined.
     """
-    config = node.nats_config
     server_name = own_name(cluster, node)
-    has_routes = isinstance(config, Seen) and config.value.cluster is not None and bool(config.value.cluster.routes)
-    if has_routes or server_name is None:
+    if _has_routes(node) or server_name is None:
         return {}
-    # a server that runs alone reports no Raft groups, so the disks of the others decide
+    # a server that runs alone reports no Raft groups, so take the assignments from the disks of the other nodes
     other_metas = [meta for other, meta in meta_logs(cluster) if other is not node]
     assignments = assignments_in(*other_metas)
     raft_groups = {}
     for directory in items_of(node.stream_directories):
         key = StreamKey(directory.account, directory.name)
         assignment = assignments.get(key)
-        if assignment is None or directory.config is None:
-            continue  # the stream on the disk cannot be compared with an assignment
-        should_be_replica = len(assignment.peers) > 1 and peer_id(server_name) in assignment.peers
-        if should_be_replica and directory.config.num_replicas == 1:
+        if assignment is not None and _is_recreated(directory, assignment, server_name):
             raft_groups[key] = assignment.raft_group
     return raft_groups
+
+
+def _has_routes(node: Node) -> bool:
+    """Tell whether a node's nats.config was read and has routes."""
+    config = node.nats_config
+    return isinstance(config, Seen) and config.value.cluster is not None and bool(config.value.cluster.routes)
+
+
+def _is_recreated(directory: StreamDirectory, assignment: Assignment, server_name: str) -> bool:
+    """Tell whether a server stores a stream with one replica, although the cluster assigns it one of several."""
+    if directory.config is None:
+        return False
+    should_be_replica = len(assignment.peers) > 1 and peer_id(server_name) in assignment.peers
+    return should_be_replica and directory.config.num_replicas == 1
 
 
 def unknown_streams(cluster: Cluster, node: Node) -> frozenset[StreamKey]:
@@ -114,12 +130,7 @@ def unknown_streams(cluster: Cluster, node: Node) -> frozenset[StreamKey]:
 
 def meta_peers(cluster: Cluster) -> dict[str, str | None]:
     """Return the server name of each meta group peer by its id; ``None`` if only the id is known, as from a disk."""
-    names_by_peer: dict[str, str | None] = {}
-    for node in cluster.nodes:
-        meta = meta_store(node)
-        if isinstance(meta, Seen):
-            for peer in meta.value.peers:
-                names_by_peer[peer] = None
+    names_by_peer: dict[str, str | None] = dict.fromkeys(_meta_peers_on_disks(cluster))
     for node in cluster.nodes:
         view = meta_view(node)
         if view is None:
@@ -130,40 +141,67 @@ def meta_peers(cluster: Cluster) -> dict[str, str | None]:
     return names_by_peer
 
 
+def _meta_peers_on_disks(cluster: Cluster) -> Iterator[str]:
+    """Yield the peer ids in the stored meta group state of each node."""
+    for node in cluster.nodes:
+        meta = meta_store(node)
+        if isinstance(meta, Seen):
+            yield from meta.value.peers
+
+
 def own_name(cluster: Cluster, node: Node) -> str | None:
     """Return the server name under which the cluster knows a node; ``None`` if the evidence does not decide it.
 
-    The candidates come from its server, file, log, node name and route hosts, without the names of other nodes.
-
-    - If no peers of the meta group are known, the first candidate wins. If any node has streams, it must be a name that
-      this node has really used.
-    - Otherwise the first candidate that is a peer wins.
-    - Failing that, the node is the only peer that no other node accounts for.
+    The candidates come from its server, file, log, node name and route hosts, without the names of other nodes. The
+    first candidate that is a peer of the meta group wins. If none is, the node may be the one peer that is left over.
     """
     others = [other for other in cluster.nodes if other is not node]
-    other_names = {other.server_name.value for other in others if isinstance(other.server_name, Seen)}
+    other_names = _known_server_names(others)
     candidates = [name for name in _possible_names(cluster, node) if name not in other_names]
     names_by_peer = meta_peers(cluster)
     if not names_by_peer:
-        # the meta group cannot confirm a name, and only a cluster without data can risk a guess
-        if any(held_streams(member) for member in cluster.nodes):
-            used_names = set(_used_names(node))
-            candidates = [name for name in candidates if name in used_names]
-        return candidates[0] if candidates else None
+        return _name_without_meta_group(cluster, node, candidates)
 
-    # names_by_peer can lack the meta leader, which lists only its followers
-    views = [meta_view(member) for member in cluster.nodes]
-    leaders = {peer_id(view.leader) for view in views if view is not None}
+    # a meta leader lists only its followers, so it can be missing from names_by_peer
+    peers = names_by_peer.keys() | _meta_leader_ids(cluster)
     for name in candidates:
-        if peer_id(name) in names_by_peer or peer_id(name) in leaders:
+        if peer_id(name) in peers:
             return name
+    are_all_others_named = len(other_names) >= len(others)
+    return _name_of_last_unclaimed_peer(names_by_peer, other_names) if are_all_others_named else None
 
-    # if all other nodes have their names and one peer remains, this node is that peer
-    unclaimed_peers = names_by_peer.keys() - {peer_id(name) for name in other_names}
-    if len(unclaimed_peers) != 1 or len(other_names) < len(others):
+
+def _known_server_names(nodes: list[Node]) -> set[str]:
+    return {node.server_name.value for node in nodes if isinstance(node.server_name, Seen)}
+
+
+def _meta_leader_ids(cluster: Cluster) -> set[str]:
+    """Return the peer id of each server that a node reports as the meta leader."""
+    views = [meta_view(node) for node in cluster.nodes]
+    return {peer_id(view.leader) for view in views if view is not None}
+
+
+def _name_without_meta_group(cluster: Cluster, node: Node, candidates: list[str]) -> str | None:
+    """Choose a node's server name among ``candidates`` when no meta group can confirm it; ``None`` if none fits.
+
+    Only a cluster without streams can risk a guess. In any other, the node must really have used the name.
+    """
+    if any(held_streams(member) for member in cluster.nodes):
+        used_names = set(_used_names(node))
+        candidates = [name for name in candidates if name in used_names]
+    return candidates[0] if candidates else None
+
+
+def _name_of_last_unclaimed_peer(names_by_peer: dict[str, str | None], claimed_names: set[str]) -> str | None:
+    """Return the name of the only peer that has none of the ``claimed_names``; ``None`` unless exactly one remains.
+
+    If only its id is known, try to derive the name from the claimed ones.
+    """
+    unclaimed_peers = names_by_peer.keys() - {peer_id(name) for name in claimed_names}
+    if len(unclaimed_peers) != 1:
         return None
     peer = unclaimed_peers.pop()
-    return names_by_peer[peer] or name_of_peer(peer, sorted(other_names))
+    return names_by_peer[peer] or name_of_peer(peer, sorted(claimed_names))
 
 
 def _used_names(node: Node) -> Iterator[str]:
@@ -227,29 +265,30 @@ def _route_addresses(cluster: Cluster, name: str, reader: Node) -> list[str]:
 
 
 def _unclaimed_addresses(cluster: Cluster, name: str) -> list[str]:
-    """Guess the route address of the node ``name`` among those that lead to no known node or other cluster.
+    """Guess the route address of the node ``name`` among the routes that lead to no known node or other cluster.
 
-    An address fits if its host has the node's name. Failing that, any fits if all other nodes have an address. The
-    result is empty unless exactly one fits.
+    Prefer an address whose host has the node's name. Failing that, if routes lead to all other nodes, the address that
+    is left over must be this node's. Return a list with the address, which is empty unless exactly one fits.
     """
-    unclaimed = set()
-    nodes_with_address = set()
-    for node in cluster.nodes:
-        for route in items_of(node.configured_routes):
-            if len(route.targets) == 1:
-                nodes_with_address.add(route.targets[0])
-            elif not route.targets and not route.is_foreign:
-                unclaimed.add(route.address)
-    candidates = []
-    for address in unclaimed:
-        host, _, _ = address.rpartition(":")
-        short_host, _, _ = address.partition(".")
-        if name in {host, short_host}:
-            candidates.append(address)
-    others_have_addresses = all(node.name in nodes_with_address for node in cluster.nodes if node.name != name)
-    if not candidates and others_have_addresses:
+    routes = list(chain.from_iterable(items_of(node.configured_routes) for node in cluster.nodes))
+    unclaimed = {route.address for route in routes if not route.targets and not route.is_foreign}
+    candidates = [address for address in unclaimed if _has_host(address, name)]
+    if not candidates and _lead_to_all_nodes_except(routes, cluster, name):
         candidates = list(unclaimed)
     return candidates if len(candidates) == 1 else []
+
+
+def _has_host(address: str, name: str) -> bool:
+    """Tell whether an address is on the host ``name``, as node2:6222 and node2.example.com:6222 are on node2."""
+    host, _, _ = address.rpartition(":")
+    short_host, _, _ = address.partition(".")
+    return name in {host, short_host}
+
+
+def _lead_to_all_nodes_except(routes: list[ConfiguredRoute], cluster: Cluster, name: str) -> bool:
+    """Tell whether each node other than ``name`` is the only target of one of these routes."""
+    reached_nodes = {route.targets[0] for route in routes if len(route.targets) == 1}
+    return all(node.name in reached_nodes for node in cluster.nodes if node.name != name)
 
 
 def known_store(node: Node) -> str:

@@ -92,6 +92,23 @@ def _has_empty_memory(node: Node) -> bool:
     return has_never_had_quorum(node) and not has_messages
 
 
+def _can_be_outvoted(state_by_server: Mapping[str, StreamState]) -> bool:
+    """Tell whether a leaderless stream in memory could elect an empty replica once its absent replica is replaced.
+
+    For example, node1 has the messages, node2 has restarted and is empty, and node3 does not report. Removing node3
+    gives the stream a second empty replica. The two empty ones can then elect each other, and outvote node1.
+    """
+    if any(state.leader == server for server, state in state_by_server.items()):
+        return False  # it has a leader
+    states = state_by_server.values()
+    replicas = max(state.config.num_replicas for state in states)
+    has_absent_replica = len(states) < replicas
+    has_empty_replica = any(state.last_sequence == 0 for state in states)
+    replicas_with_messages = sum(state.messages > 0 for state in states)
+    are_messages_on_minority = 0 < replicas_with_messages <= replicas // 2
+    return has_absent_replica and has_empty_replica and are_messages_on_minority
+
+
 class Holdings:
     """The placement of a cluster's streams and consumers, cached for repeated queries."""
 
@@ -117,15 +134,21 @@ class Holdings:
         if operation is Operation.START:
             return ()
         targets = [node for node in self._cluster.nodes if node.name in unique_names]
+        return _certain_losses_first(self._lost_by_stopping(targets))
+
+    def _lost_by_stopping(self, targets: list[Node]) -> list[OnlyCopy | PossibleLoss]:
+        """Return the data in memory that is lost, or may be, if these nodes stop.
+
+        The memory of a node that is down is gone already, unless its server only hangs.
+        """
         risks: list[OnlyCopy | PossibleLoss] = []
-        # the memory of a node that is down is gone already, unless its server only hangs
         with_data_in_memory = [node for node in targets if not node.is_down and not _has_empty_memory(node)]
         if with_data_in_memory:
             risks.extend(self._lost_with_memory(with_data_in_memory))
         hung = [node for node in targets if hangs(node)]
         if hung:
             risks.extend(self._lost_with_hung_servers(hung))
-        return _certain_losses_first(risks)
+        return risks
 
     def lost_in_turn(self, steps: Iterable[tuple[Operation, str]]) -> tuple[OnlyCopy | PossibleLoss, ...]:
         """Return the data in memory that is lost when nodes are stopped, started and restarted in this order.
@@ -140,20 +163,9 @@ class Holdings:
         return _certain_losses_first(risks)
 
     def outvoted_streams(self) -> Iterator[OnlyCopy]:
-        """Yield the streams in memory without a leader, of which one replica is empty and another does not report.
-
-        The removal of a peer gives such a stream a second empty replica. These two can elect each other, and so outvote
-        the minority that has the messages.
-        """
+        """Yield the streams in memory whose messages would be outvoted by empty replicas if a peer were removed."""
         for key, state_by_server in self._reported_memory_streams().items():
-            states = state_by_server.values()
-            replicas = max(state.config.num_replicas for state in states)
-            has_leader = any(state.leader == server for server, state in state_by_server.items())
-            has_unreported_replica = len(states) < replicas
-            replicas_with_messages = sum(state.messages > 0 for state in states)
-            is_on_minority = 0 < replicas_with_messages <= replicas // 2
-            has_empty_replica = not all(state.last_sequence for state in states)
-            if has_unreported_replica and is_on_minority and has_empty_replica and not has_leader:
+            if _can_be_outvoted(state_by_server):
                 yield OnlyCopy(Content.MEMORY_STREAM, key.account, key.name)
 
     def _reported_memory_streams(self) -> dict[StreamKey, dict[str, StreamState]]:
@@ -181,17 +193,22 @@ class Holdings:
             if not staying_in_sync:
                 yield from self._lost_messages(stream, stopping_peers, nodes[0].name)
         yield from self._unreported_memory_streams(stopping_peers)
+        yield from self._lost_positions_in_memory(stopping_peers)
+        for node in nodes:
+            yield from self._possible_loss_of_unknown_data(node.name)
+
+    def _lost_positions_in_memory(self, stopping_peers: frozenset[str]) -> Iterator[OnlyCopy]:
+        """Yield the position of each consumer in memory that is on a stopping peer, and on no peer that stays up."""
         for consumer in self.consumers:
             is_affected = consumer.is_in_memory and not consumer.peers.isdisjoint(stopping_peers)
             if is_affected and consumer.peers.issubset(stopping_peers | self._peers_down):
                 yield _lost_position(consumer)
-        for node in nodes:
-            yield from self._possible_loss_of_unknown_data(node.name)
 
     def _lost_with_hung_servers(self, nodes: list[Node]) -> Iterator[OnlyCopy]:
-        """Yield the data in the memory of servers that hang, unless a majority of its replicas runs elsewhere.
+        """Yield the streams and consumer positions in the memory of hung servers that their restart can lose.
 
-        A minority can lack acknowledged messages, and the restarted, empty replicas can outvote it.
+        A stream is safe only if a majority of its replicas runs elsewhere. A minority may lack acknowledged
+        messages, and the restarted replicas, which are empty, can outvote it.
         """
         hung_peers = frozenset(self._peer_ids[node.name] for node in nodes)
         for assignment in self._memory_assignments():
@@ -201,6 +218,10 @@ class Holdings:
             if is_on_hung_server and not has_running_majority:
                 for copy in _lost_assignment(assignment):
                     yield replace(copy, may_survive=bool(running_peers))
+        yield from self._positions_only_in_hung_memory(hung_peers)
+
+    def _positions_only_in_hung_memory(self, hung_peers: frozenset[str]) -> Iterator[OnlyCopy]:
+        """Yield the position of each consumer in memory that is on a hung peer, and whose peers are all down."""
         for consumer in self.consumers:
             is_in_hung_memory = consumer.is_in_memory and not consumer.peers.isdisjoint(hung_peers)
             if is_in_hung_memory and consumer.peers.issubset(self._peers_down):
@@ -256,13 +277,10 @@ class Holdings:
     def _lost_with_disks(self, operation: Operation, names: tuple[str, ...]) -> Iterator[OnlyCopy | PossibleLoss]:
         """Yield the streams and consumer positions that are lost, or may be, if these nodes are removed or replaced."""
         lost_peers = frozenset(map(self._prediction.peer, names))
-        for risk in self._prediction.forecast(operation, names).risks:
-            # take only the certain losses: the last loop finds the possible ones, for consumers too
-            if isinstance(risk, Loss):
-                for key in risk.streams:
-                    yield OnlyCopy(Content.STREAM, key.account, key.name)
+        yield from self._predicted_stream_losses(operation, names)
         yield from self._streams_only_on(lost_peers, names)
         if operation is Operation.REMOVE:
+            # new, empty replicas take the place of the removed ones, and can outvote those that remain
             yield from self.outvoted_streams()
             yield from self._streams_mostly_on(lost_peers)
         for consumer in self.consumers:
@@ -273,6 +291,13 @@ class Holdings:
                 yield from possible_losses
                 # the node's data is not fully known, but its stream directories can still prove some losses
                 yield from self._streams_only_in_directories(name, names)
+
+    def _predicted_stream_losses(self, operation: Operation, names: tuple[str, ...]) -> Iterator[OnlyCopy]:
+        """Yield the streams whose loss is certain according to the prediction for an operation on these nodes."""
+        for risk in self._prediction.forecast(operation, names).risks:
+            if isinstance(risk, Loss):
+                for key in risk.streams:
+                    yield OnlyCopy(Content.STREAM, key.account, key.name)
 
     def _streams_mostly_on(self, lost_peers: frozenset[str]) -> Iterator[OnlyCopy]:
         """Yield the streams that keep only a minority of their replicas, while the meta group keeps its quorum.
@@ -346,10 +371,7 @@ class Holdings:
         if node is None:
             return
         remaining = [other for other in self._cluster.nodes if other.name not in lost_nodes]
-        are_streams_known = all(
-            isinstance(other.jetstream, Seen) or _are_all_directories_listed(other) for other in remaining
-        )
-        if not are_streams_known:
+        if not all(map(_are_streams_known, remaining)):
             return
         held_elsewhere: set[StreamKey] = set()
         for other in remaining:
@@ -502,6 +524,11 @@ def _lost_assignment(assignment: Assignment) -> Iterator[OnlyCopy]:
 
 def _lost_position(consumer: PlacedConsumer) -> OnlyCopy:
     return OnlyCopy(Content.CONSUMER, consumer.stream.account, consumer.stream.name, consumer.name)
+
+
+def _are_streams_known(node: Node) -> bool:
+    """Tell whether all streams of a node are known, from its server's report or from its disk."""
+    return isinstance(node.jetstream, Seen) or _are_all_directories_listed(node)
 
 
 def _are_all_directories_listed(node: Node) -> bool:

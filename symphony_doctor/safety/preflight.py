@@ -363,20 +363,14 @@ class _Preflight:
     ) -> Need | None:
         """Return a need if the ``growth`` from a change exceeds the storage limit of an account's tier.
 
-        The reserved bytes, which are the sum of ``max_bytes``, must fit, and the stored bytes must leave headroom. A
-        limit of 0 allows nothing. ``tier.replicas`` is 0 for an account without tiers.
+        The bytes that its streams reserve with ``max_bytes`` must fit the limit, and the bytes that they store must
+        leave headroom below it. A limit of 0 allows nothing.
         """
         is_file = change.stream.is_file
         limit = tier.max_file if is_file else tier.max_memory
         if limit < 0:
             return None  # unlimited
-        reserved_key = _UsageKey(_Measure.RESERVED, account.key, tier.replicas, is_file)
-        reserved = self._accepted[reserved_key] + growth[reserved_key]
-        if self._has_old_server and not tier.replicas:
-            # such a server multiplies max_bytes of all streams by the replicas of the changed one
-            max_bytes_key = _UsageKey(_Measure.MAX_BYTES, account.key, tier.replicas, is_file)
-            total_max_bytes = self._accepted[max_bytes_key] + growth[max_bytes_key]
-            reserved = max(reserved, total_max_bytes * change.replicas)
+        reserved = self._reserved_after(change, account, tier, growth)
         stored_key = _UsageKey(_Measure.STORED, account.key, tier.replicas, is_file)
         fits = limit > 0 and reserved <= limit and self._leaves_headroom(stored_key, growth[stored_key], limit)
         if fits:
@@ -386,6 +380,22 @@ class _Preflight:
         requirement = f"a {medium} storage limit of {_describe_size(needed)}"
         sentence = f"{_describe_tier(account, tier)} needs {requirement}; it has {size_words(limit)}"
         return Need(Shortage.ACCOUNT_STORAGE, account.key, sentence, needed)
+
+    def _reserved_after(self, change: Change, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]) -> int:
+        """Return the bytes that the servers count as reserved in an account's tier after the ``growth`` from a change.
+
+        In an account without tiers, older servers can count more: they add up ``max_bytes`` of all its streams, and
+        multiply that sum by the replicas of the one stream that changes.
+        """
+        is_file = change.stream.is_file
+        reserved_key = _UsageKey(_Measure.RESERVED, account.key, tier.replicas, is_file)
+        reserved = self._accepted[reserved_key] + growth[reserved_key]
+        has_tiers = tier.replicas != 0
+        if has_tiers or not self._has_old_server:
+            return reserved
+        max_bytes_key = _UsageKey(_Measure.MAX_BYTES, account.key, tier.replicas, is_file)
+        total_max_bytes = self._accepted[max_bytes_key] + growth[max_bytes_key]
+        return max(reserved, total_max_bytes * change.replicas)
 
     def _is_usage_unknown(
         self, stream: StreamUse, account: AccountRoom, tier: Tier, growth: Counter[_UsageKey]
@@ -413,36 +423,54 @@ class _Preflight:
         ]
 
     def _possible_nodes_and_needs(self, change: Change) -> tuple[list[NodeRoom], list[Need]]:
-        """Return every node that the server may choose for a new replica, and the needs that prevent the placement.
-
-        The first shortage is reported: too few nodes, too few eligible ones, or too few that differ in their
-        ``jetstream.unique_tag``.
-        """
+        """Return every node that the server may choose for a new replica, and the needs that prevent the placement."""
         stream = change.stream
         replica_nodes = [node for node in self._room.nodes if node.name in stream.nodes]
-        needs: list[Need] = []
-        # a single replica has no Raft group yet, so its node needs room for the groups too
-        if stream.replicas == 1:
-            asset_needs = [self._asset_need(change, node) for node in replica_nodes]
-            needs.extend(need for need in asset_needs if need is not None)
+        needs = self._first_raft_group_needs(change, replica_nodes)
         new_replicas = change.replicas - len(stream.nodes)
         if new_replicas <= 0:
             return [], needs
         needs += source_needs(self._room, stream)
+        eligible, placement_needs = self._place_new_replicas(change, new_replicas, replica_nodes)
+        return eligible, needs + placement_needs
 
-        other_nodes = [node for node in self._room.nodes if node.name not in stream.nodes]
+    def _first_raft_group_needs(self, change: Change, replica_nodes: list[NodeRoom]) -> list[Need]:
+        """Return the needs of the node that has the only replica of a stream; none for a replicated stream.
+
+        A stream with one replica has no Raft group yet. So when it is scaled up, its own node needs room for one too.
+        """
+        if change.stream.replicas != 1:
+            return []
+        asset_needs = [self._asset_need(change, node) for node in replica_nodes]
+        return [need for need in asset_needs if need is not None]
+
+    def _place_new_replicas(
+        self, change: Change, new_replicas: int, replica_nodes: list[NodeRoom]
+    ) -> tuple[list[NodeRoom], list[Need]]:
+        """Return the nodes that are eligible for the new replicas of a stream, and the needs if they are too few.
+
+        Only the first shortage is reported: too few nodes at all, too few eligible ones, or too few whose tags differ
+        from each other and from those of the ``replica_nodes``, which have a replica already.
+        """
+        other_nodes = [node for node in self._room.nodes if node.name not in change.stream.nodes]
         need_by_node = {node.name: self._placement_need(change, node) for node in other_nodes}
         eligible = [node for node in other_nodes if need_by_node[node.name] is None]
         if len(need_by_node) < new_replicas:
             sentence = f"{change.replicas} replicas need {change.replicas} nodes; there are {len(self._room.nodes)}"
-            needs.append(Need(Shortage.NODES, "", sentence, change.replicas))
-        elif len(eligible) < new_replicas:
-            needs.extend(need for need in need_by_node.values() if need is not None)
-        else:
-            for prefix in sorted({node.unique_tag for node in self._room.nodes if node.unique_tag}):
-                eligible, need = _with_unique_tags(change, prefix, replica_nodes, eligible)
-                if need is not None:
-                    needs.append(need)
+            return eligible, [Need(Shortage.NODES, "", sentence, change.replicas)]
+        if len(eligible) < new_replicas:
+            return eligible, [need for need in need_by_node.values() if need is not None]
+        return self._apply_unique_tags(change, replica_nodes, eligible)
+
+    def _apply_unique_tags(
+        self, change: Change, replica_nodes: list[NodeRoom], eligible: list[NodeRoom]
+    ) -> tuple[list[NodeRoom], list[Need]]:
+        """Narrow the ``eligible`` nodes by each server's ``jetstream.unique_tag``. Return the rest, and any needs."""
+        needs = []
+        for prefix in sorted({node.unique_tag for node in self._room.nodes if node.unique_tag}):
+            eligible, need = _with_unique_tags(change, prefix, replica_nodes, eligible)
+            if need is not None:
+                needs.append(need)
         return eligible, needs
 
     def _placement_need(self, change: Change, node: NodeRoom) -> Need | None:
@@ -499,32 +527,48 @@ class _Preflight:
         yield from self._space_needs(stream, node)
 
     def _space_needs(self, stream: StreamUse, node: NodeRoom) -> Iterator[Need]:
-        """Yield needs unless the messages of a stream are proven to fit the storage limit and the disk of a node.
-
-        A negative limit means unlimited, and ``None`` unknown. An unknown limit is tolerated while all changes
-        together
-        add at most ``MAX_UNCHECKED_BYTES``. A stream of unknown size never fits.
-        """
-        limit = _space(stream, node).limit
+        """Yield needs unless the messages of a stream are proven to fit the storage limit and the disk of a node."""
         if stream.size is None:
-            if limit is None:
+            if _space(stream, node).limit is None:
                 yield _unknown_room(stream, node)
             yield Need(Shortage.UNKNOWN, stream.account, "The size of the stream is unknown")
             return
+        yield from self._storage_limit_needs(stream, stream.size, node)
+        if stream.is_file:
+            yield from self._disk_needs(stream.size, node)
+
+    def _storage_limit_needs(self, stream: StreamUse, size: int, node: NodeRoom) -> Iterator[Need]:
+        """Yield a need if a stream of ``size`` bytes may not fit the storage limit of a node.
+
+        If the limit is unknown, that is tolerated while this change and those accepted before it together add at most
+        ``MAX_UNCHECKED_BYTES``.
+        """
+        limit = _space(stream, node).limit
         key = _UsageKey(_Measure.STORED, node.name, is_file=stream.is_file)
-        # this change and those that were accepted before it
-        added_bytes = self._accepted[key] + stream.size - self._before[key]
-        if limit is None and added_bytes > MAX_UNCHECKED_BYTES:
-            yield _unknown_room(stream, node)
-        if limit is not None and limit >= 0:
-            is_full = self._accepted[key] >= limit
-            if is_full or not self._leaves_headroom(key, stream.size, limit):
-                yield self._node_storage_need(stream, node, limit)
-        if stream.is_file and node.free_disk is not None and with_headroom(added_bytes) > node.free_disk:
-            requested_bytes = self._requested[key] - self._before[key]
-            needed = _rounded_up(with_headroom(max(added_bytes, requested_bytes)))
-            sentence = f"{node.name} needs {size_words(needed)} of free disk space; it has {size_words(node.free_disk)}"
-            yield Need(Shortage.DISK, node.name, sentence, needed)
+        if limit is None:
+            added_bytes = self._accepted[key] - self._before[key] + size
+            if added_bytes > MAX_UNCHECKED_BYTES:
+                yield _unknown_room(stream, node)
+            return
+        if limit < 0:
+            return  # unlimited
+        is_full = self._accepted[key] >= limit
+        if is_full or not self._leaves_headroom(key, size, limit):
+            yield self._node_storage_need(stream, node, limit)
+
+    def _disk_needs(self, size: int, node: NodeRoom) -> Iterator[Need]:
+        """Yield a need if ``size`` bytes, with the changes accepted before, exceed the known free disk space of a node.
+
+        The need names enough space for all requested changes, so that the operator has to free space only once.
+        """
+        key = _UsageKey(_Measure.STORED, node.name, is_file=True)
+        added_bytes = self._accepted[key] - self._before[key] + size
+        if node.free_disk is None or with_headroom(added_bytes) <= node.free_disk:
+            return
+        requested_bytes = self._requested[key] - self._before[key]
+        needed = _rounded_up(with_headroom(max(added_bytes, requested_bytes)))
+        sentence = f"{node.name} needs {size_words(needed)} of free disk space; it has {size_words(node.free_disk)}"
+        yield Need(Shortage.DISK, node.name, sentence, needed)
 
 
 def _missing_tier(account: AccountRoom, replicas: int) -> Need:
@@ -560,9 +604,10 @@ def _per_stream_needs(stream: StreamUse, tier: Tier, label: str) -> Iterator[Nee
 
 
 def _placement_mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
-    """Return why the server never chooses a node for a stream, however much room it has.
+    """Return why the server never chooses a node for a stream, however much room it has; ``None`` if it may.
 
-    A placement tag that begins with ``!`` excludes the nodes with that tag. Unknown server tags exclude nothing.
+    The node must run JetStream, and match the cluster and the tags of the stream's placement. If its tags are
+    unknown, they exclude nothing.
     """
     if not node.is_available:
         return Need(Shortage.NODES, node.name, f"JetStream must run on {node.name}")
@@ -571,24 +616,35 @@ def _placement_mismatch(stream: StreamUse, node: NodeRoom) -> Need | None:
         return Need(Shortage.PLACEMENT, "", sentence)
     if node.tags is None:
         return None
+    return _forbidden_tag_need(stream, node.name, node.tags) or _lacking_tag_need(stream, node.name, node.tags)
+
+
+def _forbidden_tag_need(stream: StreamUse, node_name: str, server_tags: tuple[str, ...]) -> Need | None:
+    """Return a need if a server has a tag that excludes it: for this stream (as ``!ssd`` excludes ssd), or for all."""
     forbidden_tags = {tag.removeprefix("!").lower() for tag in stream.tags if tag.startswith("!")}
     forbidden_tags.add(NO_PLACEMENT_TAG)
-    if excluded := forbidden_tags.intersection(node.tags):
-        return Need(Shortage.PLACEMENT, node.name, f"The server tag {min(excluded)} excludes {node.name}")
-    lacking = [tag for tag in stream.tags if not tag.startswith("!") and tag.lower() not in node.tags]
-    if lacking:
-        noun = "tags" if len(lacking) > 1 else "tag"
-        return Need(Shortage.PLACEMENT, node.name, f"{node.name} needs the server {noun} {', '.join(lacking)}")
+    if excluded := forbidden_tags.intersection(server_tags):
+        return Need(Shortage.PLACEMENT, node_name, f"The server tag {min(excluded)} excludes {node_name}")
     return None
+
+
+def _lacking_tag_need(stream: StreamUse, node_name: str, server_tags: tuple[str, ...]) -> Need | None:
+    """Return a need if a server lacks tags that a stream's placement requires, which are those without ``!``."""
+    lacking = [tag for tag in stream.tags if not tag.startswith("!") and tag.lower() not in server_tags]
+    if not lacking:
+        return None
+    noun = "tags" if len(lacking) > 1 else "tag"
+    return Need(Shortage.PLACEMENT, node_name, f"{node_name} needs the server {noun} {', '.join(lacking)}")
 
 
 def _with_unique_tags(
     change: Change, prefix: str, replica_nodes: list[NodeRoom], nodes: list[NodeRoom]
 ) -> tuple[list[NodeRoom], Need | None]:
-    """Return those candidate ``nodes`` that ``jetstream.unique_tag`` allows, and a need if they are not enough.
+    """Filter the ``nodes`` for new replicas by ``jetstream.unique_tag``. Also return a need if too few remain.
 
-    Each replica needs a different server tag with this ``prefix``. The ``replica_nodes`` have a replica already, so
-    their tags are taken. If the tags of a node are unknown, all candidates are returned, with a need for these tags.
+    With the ``prefix`` az:, for example, each replica must be on a server with a different tag, such as az:1 and
+    az:2. The ``replica_nodes`` have a replica already, so their tags are taken. If the tags of a node are unknown,
+    all candidates are returned, with a need for these tags.
     """
     # a placement that names such a tag overrides the rule
     if any(tag.removeprefix("!").startswith(prefix) for tag in change.stream.tags):
@@ -596,19 +652,24 @@ def _with_unique_tags(
     for node in (*replica_nodes, *nodes):
         if node.tags is None:
             return nodes, Need(Shortage.UNKNOWN, node.name, f"The server tags of {node.name} are unknown")
-    used_tags = {_tag_with_prefix(replica_node, prefix) for replica_node in replica_nodes}
-    allowed = []
-    free_tags = set()
-    for node in nodes:
-        tag = _tag_with_prefix(node, prefix)
-        if tag and tag not in used_tags:
-            allowed.append(node)
-            free_tags.add(tag)
+    allowed = _nodes_with_unused_tag(nodes, replica_nodes, prefix)
+    free_tags = {_tag_with_prefix(node, prefix) for node in allowed}
     new_replicas = change.replicas - len(change.stream.nodes)
     if len(free_tags) >= new_replicas:
         return allowed, None
     sentence = f"{change.replicas} nodes need different server tags with the prefix {prefix} (jetstream.unique_tag)"
     return allowed, Need(Shortage.PLACEMENT, "", sentence)
+
+
+def _nodes_with_unused_tag(nodes: list[NodeRoom], replica_nodes: list[NodeRoom], prefix: str) -> list[NodeRoom]:
+    """Return the ``nodes`` that have a tag with this prefix which none of the ``replica_nodes`` has."""
+    used_tags = {_tag_with_prefix(replica_node, prefix) for replica_node in replica_nodes}
+    allowed = []
+    for node in nodes:
+        tag = _tag_with_prefix(node, prefix)
+        if tag and tag not in used_tags:
+            allowed.append(node)
+    return allowed
 
 
 def _tag_with_prefix(node: NodeRoom, prefix: str) -> str:

@@ -79,10 +79,10 @@ def danger_words(loss: Loss | PossibleLoss) -> str:
 
 
 def preconditions(operation: Operation, forecast: Forecast) -> tuple[str, ...]:
-    """Return what a person must verify before a step whose ``forecast`` cannot exclude a loss of data.
+    """Return what a person must verify by hand before a step whose ``forecast`` cannot exclude a loss of data.
 
-    The tasks ask about second copies on a node that ran under another node's name. For other nodes with missing
-    evidence, they ask about an empty store before a start, and about only copies before any other step.
+    The forecast lists the nodes about which evidence is missing. One task covers the nodes that once ran under
+    another node's name, and so may have a second copy of a stream. Another task covers all the other listed nodes.
     """
     renamed_nodes = [node for node, missing in forecast.unknown if missing == UNKNOWN_SECOND_COPIES]
     other_nodes = ", ".join(
@@ -94,14 +94,19 @@ def preconditions(operation: Operation, forecast: Forecast) -> tuple[str, ...]:
             f"Make sure that no stream with one replica has a second copy on {join_names(renamed_nodes)}, made under "
             "another node's name: the start deletes it"
         )
-    if other_nodes and operation is Operation.START:
-        tasks.append(
-            f"Make sure that storage/jetstream on {other_nodes} is not empty; to new disks, copy the storage of a node "
+    if other_nodes:
+        tasks.append(_task_for_unknown_data(operation, other_nodes))
+    return tuple(tasks)
+
+
+def _task_for_unknown_data(operation: Operation, nodes: str) -> str:
+    """Return what to verify on nodes with unknown data: a store before a start, else that they have no only copy."""
+    if operation is Operation.START:
+        return (
+            f"Make sure that storage/jetstream on {nodes} is not empty; to new disks, copy the storage of a node "
             "with the data"
         )
-    elif other_nodes:
-        tasks.append(f"Make sure that no stream has its only copy on {other_nodes}")
-    return tuple(tasks)
+    return f"Make sure that no stream has its only copy on {nodes}"
 
 
 def copy_refusal(cost: Cost) -> Remedy:

@@ -10,14 +10,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Seen
 from symphony_doctor.model.identity import Tier, Token
-from symphony_doctor.model.jetstream import Stream, reported_accounts
+from symphony_doctor.model.jetstream import JetStream, Stream, reported_accounts
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.retention import number
+from symphony_doctor.model.server import Server
 from symphony_doctor.model.server_versions import COUNTS_OWN_STORE
 
 UNLIMITED: Final = -1
@@ -86,20 +88,8 @@ class NodeRoom(Struct, frozen=True, kw_only=True):
         """
         streams = tuple(holds)
         block = config.jetstream
-        file_streams = [stream for stream in streams if stream.is_file]
-        store_bytes = sum(stream.size or 0 for stream in file_streams)
-        file_space = _configured_space(
-            file_streams,
-            limit=block.max_file if block else None,
-            default=None if free_disk is None else default_file_limit(free_disk, store_bytes, version),
-            is_limit_unknown=config.lacking("jetstream.max_file") is not None,
-        )
-        memory_space = _configured_space(
-            [stream for stream in streams if not stream.is_file],
-            limit=block.max_memory if block else None,
-            default=None if system_memory is None else system_memory // 4 * 3,
-            is_limit_unknown=config.lacking("jetstream.max_mem") is not None,
-        )
+        file_space = _configured_file_space(config, streams, free_disk, version)
+        memory_space = _configured_memory_space(config, streams, system_memory)
         max_ha_assets = _first_value(config, "jetstream", "limits", "max_ha_assets")
         cluster_names = [setting.shown for setting in config.settings if setting.key == "cluster.name"]
         return cls(
@@ -226,6 +216,36 @@ class Room(Struct, frozen=True):
         return rooms
 
 
+def _configured_file_space(
+    config: NatsConfig, streams: Iterable[StreamUse], free_disk: int | None, version: str
+) -> Space:
+    """Return the file storage of a server that will start with a nats.config and these streams.
+
+    Without ``max_file``, the server derives its limit from the bytes of ``free_disk``, depending on its version.
+    """
+    file_streams = [stream for stream in streams if stream.is_file]
+    store_bytes = sum(stream.size or 0 for stream in file_streams)
+    return _configured_space(
+        file_streams,
+        limit=config.jetstream.max_file if config.jetstream else None,
+        default=None if free_disk is None else default_file_limit(free_disk, store_bytes, version),
+        is_limit_unknown=config.lacking("jetstream.max_file") is not None,
+    )
+
+
+def _configured_memory_space(config: NatsConfig, streams: Iterable[StreamUse], system_memory: int | None) -> Space:
+    """Return the memory storage of a server that will start with a nats.config and these streams.
+
+    Without ``max_mem``, the server takes three quarters of the bytes of ``system_memory`` as its limit.
+    """
+    return _configured_space(
+        [stream for stream in streams if not stream.is_file],
+        limit=config.jetstream.max_memory if config.jetstream else None,
+        default=None if system_memory is None else system_memory // 4 * 3,
+        is_limit_unknown=config.lacking("jetstream.max_mem") is not None,
+    )
+
+
 def _configured_space(
     streams: list[StreamUse], *, limit: int | None, default: int | None, is_limit_unknown: bool
 ) -> Space:
@@ -296,40 +316,51 @@ def _node_room(node: Node) -> NodeRoom:
 
     Without a report of the server, its storage limits and its tags are ``None``, for unknown.
     """
-    server = node.server.value if isinstance(node.server, Seen) else None
-    state = node.jetstream.value if isinstance(node.jetstream, Seen) else None
     disk = node.store.value.disk if isinstance(node.store, Seen) else None
-    return NodeRoom(
+    room = NodeRoom(
         name=node.name,
-        file=Space(state.max_storage, state.storage, state.reserved_storage) if state else Space(None),
-        memory=Space(state.max_memory, state.memory, state.reserved_memory) if state else Space(None),
-        tags=server.tags if server else None,
-        unique_tag=server.unique_tag if server else "",
+        file=Space(None),
+        memory=Space(None),
+        tags=None,
         free_disk=disk.free if disk else None,
-        cluster=server.cluster_name if server else "",
-        is_available=not node.is_down and not _lacks_jetstream(node) and (state is None or state.enabled),
-        api_level=state.api_level if state else None,
-        ha_assets=server.ha_assets if server else 0,
-        max_ha_assets=server.max_ha_assets if server else 0,
-        version=server.version if server else "",
+        is_available=not node.is_down and not _lacks_jetstream(node),
+    )
+    if isinstance(node.server, Seen):
+        room = _with_server_report(room, node.server.value)
+    if isinstance(node.jetstream, Seen):
+        room = _with_jetstream_report(room, node.jetstream.value)
+    return room
+
+
+def _with_server_report(room: NodeRoom, server: Server) -> NodeRoom:
+    """Add what a server reports about its placement, its Raft groups and its version."""
+    return replace(
+        room,
+        tags=server.tags,
+        unique_tag=server.unique_tag,
+        cluster=server.cluster_name,
+        ha_assets=server.ha_assets,
+        max_ha_assets=server.max_ha_assets,
+        version=server.version,
+    )
+
+
+def _with_jetstream_report(room: NodeRoom, state: JetStream) -> NodeRoom:
+    """Add what a server reports about JetStream: its storage, its API level, and whether it is enabled."""
+    return replace(
+        room,
+        file=Space(state.max_storage, state.storage, state.reserved_storage),
+        memory=Space(state.max_memory, state.memory, state.reserved_memory),
+        is_available=room.is_available and state.enabled,
+        api_level=state.api_level,
     )
 
 
 def _stream_use(stream: Stream, node_by_server: Mapping[str, str]) -> StreamUse:
-    """Return the usage and placement of a stream. ``node_by_server`` maps server names to node names.
-
-    Its nodes are those that its leader reports, else those that list it, else those that the meta log assigns it to,
-    else those that have its directory.
-    """
+    """Return the usage and placement of a stream. ``node_by_server`` maps server names to node names."""
     state = stream.state
     settings = dict(stream.config.settings)
-    if state is not None and stream.by_leader and state.leader:
-        followers = [replica.label for replica in state.replicas]
-        nodes = frozenset(node_by_server.get(server, server) for server in (state.leader, *followers))
-    elif stream.listed_by:
-        nodes = stream.listed_by
-    else:
-        nodes = stream.assigned or stream.directories
+    nodes = _replica_nodes(stream, node_by_server)
     return StreamUse(
         account=stream.account,
         name=stream.name,
@@ -343,6 +374,19 @@ def _stream_use(stream: Stream, node_by_server: Mapping[str, str]) -> StreamUse:
         consumers=state.consumers if state else 0,
         api_level=state.api_level if state else 0,
     )
+
+
+def _replica_nodes(stream: Stream, node_by_server: Mapping[str, str]) -> frozenset[str]:
+    """Return the names of the nodes that have a replica of a stream, from the best evidence that exists.
+
+    That is the report of its leader, else the nodes that list it, else those that the meta log assigns it to, else
+    those that have its directory. ``node_by_server`` maps server names to node names.
+    """
+    state = stream.state
+    if state is not None and stream.by_leader and state.leader:
+        followers = [replica.label for replica in state.replicas]
+        return frozenset(node_by_server.get(server, server) for server in (state.leader, *followers))
+    return stream.listed_by or stream.assigned or stream.directories
 
 
 def _decode_setting(value: str) -> str:

@@ -126,24 +126,19 @@ class StoreDamages:
     def _store_path(self, node: Node) -> str:
         """Return the path of the store that was read, if the node's server uses it as a member of this cluster.
 
-        Otherwise return an empty string, because missing files there prove no damage. That includes a store that is
-        empty because the data is in another directory.
+        Otherwise return an empty string, because files that are missing from any other directory prove no damage.
         """
         path = _inspected_store(node)
         if not path.endswith("/jetstream"):
             return ""  # no store was read
+        if not self._is_clustered_member(node) or _has_data_elsewhere(node):
+            return ""
+        return path if _may_be_store_in_use(node, path) else ""
+
+    def _is_clustered_member(self, node: Node) -> bool:
+        """Tell whether a node belongs to this cluster's meta group, and will start as a clustered server."""
         is_member = self._system_account is not None and not self._is_outside_meta_group(node)
-        if not is_member or not will_be_clustered(node, self._cluster):
-            return ""
-        if runs_with_other_store(node):
-            return ""
-        has_data_in_other_store = bool(unused_stores(node)) and not stream_directories(node)
-        if has_data_in_other_store and not has_vanished_store(node):
-            return ""
-        path_in_use = store_in_use(node)
-        # an unknown path, or the bare relative path "jetstream", can be any store
-        may_be_in_use = not path_in_use or path_in_use == "jetstream" or have_same_ending(path_in_use, path)
-        return path if may_be_in_use else ""
+        return is_member and will_be_clustered(node, self._cluster)
 
     def _is_outside_meta_group(self, node: Node) -> bool:
         """Tell whether a node is known to have JetStream disabled, or another system account than the cluster."""
@@ -163,17 +158,10 @@ class StoreDamages:
         with_messages = stream_directories(node) - self._without_blocks(node)
         for key, raft_group in self._expected_streams(node):
             has_messages = key in with_messages
-            # a stream has no Raft log if it has one replica, or if its other peers were removed
-            needs_log = bool(raft_group) and not is_last_peer(node)
-            # the layout is None if the store was not listed completely
-            may_have_log = layout is None or raft_group in layout.raft_groups
+
             if has_messages and node.name in self._reloadable.get((key.account, key.name), ()):
                 continue  # the server has deleted the log itself, and a plain start makes a new one
-            if _is_running(node):
-                is_torn = not has_messages or (needs_log and not may_have_log)
-            else:
-                is_torn = not has_messages and needs_log and may_have_log
-            if is_torn:
+            if _is_torn(node, layout, raft_group, has_messages=has_messages):
                 yield TornStream(key, raft_group, has_messages)
 
     def _expected_streams(self, node: Node) -> Iterator[tuple[StreamKey, str]]:
@@ -205,20 +193,13 @@ class StoreDamages:
     def _reasons_against_refill(self, node: Node, damage: StoreDamage) -> Iterator[str]:
         """Yield each reason why the other nodes cannot refill the meta group or a replicated stream of a node.
 
-        The streams of all running nodes must be known. A damaged meta group state needs a majority of other nodes with
-        an intact one. If the node still runs, their stores must also have been read.
+        A refill can be judged only if the streams of all other running nodes are known.
         """
         others = [other for other in self._cluster.nodes if other is not node]
         if unread := [other.name for other in others if other.is_up and other.name not in self._streams_by_node]:
             yield f"the streams of {join_names(unread)} are unknown"
-        voters = [other for other in others if self._is_sound(other) and not self._torn_parts(other).is_meta_torn]
-        if damage.is_meta_torn and len(voters) < self._cluster.majority:
-            yield f"the meta group has no quorum of intact nodes without {node.name}"
-        # a server whose store has vanished still lists its streams, so only its disk proves that it is intact
-        unverified = [voter.name for voter in voters if isinstance(voter.store, Missing)]
-        verified_count = len(voters) - len(unverified)
-        if damage.is_meta_torn and _is_running(node) and verified_count < self._cluster.majority:
-            yield f"the store of {join_names(unverified)} was not read"
+        if damage.is_meta_torn:
+            yield from self._reasons_against_meta_refill(node, others)
         for torn in damage.streams:
             stream = self._cluster.stream(torn.key.account, torn.key.name)
             if stream is None:
@@ -226,27 +207,45 @@ class StoreDamages:
             if reason := self._reason_against_stream_refill(node, stream, torn):
                 yield reason
 
-    def _reason_against_stream_refill(self, node: Node, stream: Stream, torn: TornStream) -> str:
-        """Return why the other replicas cannot refill a node's copy of a stream; empty if they can, or none exist.
+    def _reasons_against_meta_refill(self, node: Node, others: list[Node]) -> Iterator[str]:
+        """Yield each reason why the ``others`` cannot refill the damaged meta group state of a node.
 
-        ``torn`` describes the damaged copy. Enough other running nodes must have intact files, and one of them must be
-        in sync, as far as that is known.
+        A majority of the cluster must have an intact state. If the damaged node still runs, the stores of that majority
+        must also have been read: a server whose store has vanished keeps reporting its streams, so only its disk proves
+        that it is intact.
         """
-        replicas = stream.config.num_replicas
-        if replicas == 1:
+        voters = [other for other in others if self._is_sound(other) and not self._torn_parts(other).is_meta_torn]
+        if len(voters) < self._cluster.majority:
+            yield f"the meta group has no quorum of intact nodes without {node.name}"
+        unverified = [voter.name for voter in voters if isinstance(voter.store, Missing)]
+        verified_count = len(voters) - len(unverified)
+        if _is_running(node) and verified_count < self._cluster.majority:
+            yield f"the store of {join_names(unverified)} was not read"
+
+    def _reason_against_stream_refill(self, node: Node, stream: Stream, torn: TornStream) -> str:
+        """Return why the other replicas cannot refill a node's ``torn`` replica; empty if they can, or none exist."""
+        if stream.config.num_replicas == 1:
             return ""
         if not re.fullmatch(GROUP_NAME, torn.group):
             return f"the Raft group of {stream.name} is unknown"
         if retention.setting(stream.config, "retention") == "interest" and not torn.has_messages:
             return f"a new replica of the interest stream {stream.name} would drop messages"
+        return self._why_no_replica_can_send(node, stream, torn.key)
+
+    def _why_no_replica_can_send(self, node: Node, stream: Stream, key: StreamKey) -> str:
+        """Return why the other nodes cannot send a stream to ``node``; empty if they can.
+
+        A quorum of its replicas must be up with intact files, or the other one if the stream has only two. One of
+        these must be in sync, as far as that is known.
+        """
+        replicas = stream.config.num_replicas
         intact_replica_nodes = {
-            name for name, keys in self._intact_streams_by_node.items() if name != node.name and torn.key in keys
+            name for name, keys in self._intact_streams_by_node.items() if name != node.name and key in keys
         }
-        # a quorum, or the other one of two replicas
         needed = min(replicas // 2 + 1, replicas - 1)
         if len(intact_replica_nodes) < needed:
             return f"too few other nodes are up with a whole copy of {stream.name}"
-        peers_in_sync = self._prediction.copies.get(torn.key)
+        peers_in_sync = self._prediction.copies.get(key)
         if peers_in_sync is not None and peers_in_sync.isdisjoint(map(self._prediction.peer, intact_replica_nodes)):
             return f"no other replica of {stream.name} is in sync"
         return ""
@@ -288,6 +287,39 @@ def _inspected_store(node: Node) -> str:
     if node.store.is_absence and is_original_directory:
         return node.store.where
     return ""
+
+
+def _has_data_elsewhere(node: Node) -> bool:
+    """Tell whether a node's data is in another directory than the store that was read.
+
+    Either its server runs with another store, or the store that was read has no streams while an unused one exists.
+    The latter does not count if the store has vanished under the running server.
+    """
+    if runs_with_other_store(node):
+        return True
+    return bool(unused_stores(node)) and not stream_directories(node) and not has_vanished_store(node)
+
+
+def _may_be_store_in_use(node: Node, path: str) -> bool:
+    """Tell whether ``path`` can be the store that a node's server uses."""
+    path_in_use = store_in_use(node)
+    # an unknown path, or the bare relative path "jetstream", can be any store
+    return not path_in_use or path_in_use == "jetstream" or have_same_ending(path_in_use, path)
+
+
+def _is_torn(node: Node, layout: StoreLayout | None, raft_group: str, *, has_messages: bool) -> bool:
+    """Tell whether a node's disk lacks a stream's messages or Raft log, in a way that a plain start does not repair.
+
+    A running server needs both on disk. On a stopped node, only a Raft log without its messages is harmful. ``layout``
+    lists the Raft logs in the store. If it is ``None``, for unknown, the log is assumed to exist.
+    """
+    # a stream has no Raft log if it has one replica, or if its other peers were removed
+    if not raft_group or is_last_peer(node):
+        return _is_running(node) and not has_messages
+    has_log = layout is None or raft_group in layout.raft_groups
+    if _is_running(node):
+        return not has_messages or not has_log
+    return has_log and not has_messages
 
 
 def _raft_group(stream: Stream, assignment: Assignment | None) -> str:

@@ -197,9 +197,10 @@ class ReplicaReader:
             self.subjects += (block.subject_at(damage.offset) for damage in block.damage)
 
     def finish(self, retention: RemovalRules, *, reads_index: bool) -> None:
-        """Add the blocks to ``damage`` that end earlier than the index or the server reports.
+        """After the last block, record in ``damage`` the blocks that end earlier than index.db or the server reports.
 
-        Call it after the last block. Nothing is added if that block was not parsed, because its end is then unknown.
+        index.db is consulted only with ``reads_index``. Nothing is recorded if reading failed, or if the last block
+        was not parsed, because the end of the replica is then unknown.
         """
         was_last_block_skipped = self.block is None and bool(self._block_numbers)
         if self.failure is not None or was_last_block_skipped:
@@ -210,6 +211,10 @@ class ReplicaReader:
         if self._ends_with_interrupted_write(short_blocks):
             # a crash leaves half a record, which the server drops and gets again from its Raft log
             del self.damage[-1], self.subjects[-1]
+        self._add_damage(short_blocks)
+
+    def _add_damage(self, short_blocks: list[BlockDamage]) -> None:
+        """Add each short block to ``damage`` once, unless other damage of that block is recorded already."""
         damaged_numbers = {damage.block for damage in self.damage}
         self.damage += (short for short in dict.fromkeys(short_blocks) if short.block not in damaged_numbers)
 
@@ -231,25 +236,26 @@ class ReplicaReader:
         return state.last_sequence > self.last and state.last_at > block.time(-1)
 
     def _short_blocks(self, retention: RemovalRules) -> list[BlockDamage]:
-        """Return the blocks that lack records which index.db lists, and set ``lost`` to the sequences of these.
+        """Return the blocks that lack records which index.db lists. Set ``lost`` to the sequences of those records.
 
-        The result is empty if the index is damaged, or if the server has written since it saved the index.
+        The result is empty if the index proves nothing: it is damaged, or the server has written since it saved the
+        index.
         """
         from symphony_doctor.formats.nats.block_index import is_intact  # noqa: PLC0415 - most runs need none
 
         index = self.index
         if index is None:
             return []
-        is_last_indexed = self.block is not None and self.block.number == index.last_block
-        last_data = self.block.data if self.block is not None and is_last_indexed else b""
+        last_data = self._data_of_last_indexed_block(index)
         if self._is_index_outdated(index, last_data):
             return []
 
         short_blocks = []
-        if any(index.last_checksum) and not last_data.endswith(index.last_checksum):
+        if _lacks_last_record(last_data, index):
             short_blocks.append(BlockDamage(index.last_block, len(last_data), DamageKind.INCOMPLETE))
         lost: list[int] = []
-        if not retention.has_ttl:  # a message with a TTL leaves no tombstone
+        # A message with a TTL expires without a trace on disk, so its absence would prove no loss.
+        if not retention.has_ttl:
             for damage, sequences in self._losses(index, retention):
                 short_blocks.append(damage)
                 lost += sequences
@@ -257,6 +263,12 @@ class ReplicaReader:
             return []
         self.lost = lost
         return short_blocks
+
+    def _data_of_last_indexed_block(self, index: BlockIndex) -> bytes:
+        """Return the content of the last block that was read, if the index ends with that block too; else no bytes."""
+        if self.block is not None and self.block.number == index.last_block:
+            return self.block.data
+        return b""
 
     def _is_index_outdated(self, index: BlockIndex, last_data: bytes) -> bool:
         """Tell whether the server has written to the blocks after it saved the index.
@@ -275,23 +287,41 @@ class ReplicaReader:
         return has_later_records or (block is not None and index.last in block.deleted)
 
     def _losses(self, index: BlockIndex, retention: RemovalRules) -> Iterator[tuple[BlockDamage, list[int]]]:
-        """Yield each block of the index whose last messages are not on disk, with the sequences of those messages."""
+        """Yield each block of the index whose last messages are not on disk, with the sequences of those messages.
+
+        The lists stop at about ``MAX_MESSAGES`` in total, but always tell one missing message from several.
+        """
         numbers_on_disk = set(self._block_numbers)
-        first_number = self._block_numbers[0] if self._block_numbers else 0
         lost_count = 0
         for indexed in index.blocks:
             last_on_disk, size = self._block_ends.get(indexed.number, (0, 0))
-            missing = list(islice(indexed.messages_after(last_on_disk), max(2, MAX_MESSAGES - lost_count)))
+            max_listed = max(2, MAX_MESSAGES - lost_count)
+            missing = list(islice(indexed.messages_after(last_on_disk), max_listed))
+            if not missing:
+                continue
             if indexed.number in numbers_on_disk:
-                was_read = indexed.number in self._block_ends
-                is_lost = bool(missing) and was_read
+                is_proven = indexed.number in self._block_ends  # the block was read to its end
             else:
-                # the server removes a block without a tombstone when its only message goes, or when it expires
-                may_have_expired = indexed.number < first_number and retention.is_trimmed
-                is_lost = len(missing) > 1 and not may_have_expired
-            if is_lost and not self.has_removed(missing[-1]):
+                is_proven = not self._may_have_deleted_block(indexed.number, len(missing), retention)
+            if is_proven and not self.has_removed(missing[-1]):
                 lost_count += len(missing)
                 yield BlockDamage(indexed.number, size, DamageKind.INCOMPLETE), missing
+
+    def _may_have_deleted_block(self, number: int, message_count: int, retention: RemovalRules) -> bool:
+        """Tell whether the server itself may have deleted a block that the index lists, but the disk lacks.
+
+        It deletes a block without leaving a tombstone when the block's only message is removed, or when the stream's
+        limits make its oldest blocks expire.
+        """
+        first_on_disk = self._block_numbers[0] if self._block_numbers else 0
+        may_have_expired = number < first_on_disk and retention.is_trimmed
+        return message_count == 1 or may_have_expired
+
+
+def _lacks_last_record(block_data: bytes, index: BlockIndex) -> bool:
+    """Tell whether a block does not end with the checksum that the index has for the last record, if it has one."""
+    has_checksum = any(index.last_checksum)  # it is all zeros otherwise
+    return has_checksum and not block_data.endswith(index.last_checksum)
 
 
 def _start_of_last_run(sequences: Sequence[int]) -> int:

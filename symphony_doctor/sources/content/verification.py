@@ -21,7 +21,7 @@ from symphony_doctor.model.evidence import NOT_ASKED, Evidence, Missing, Reason,
 from symphony_doctor.model.jetstream import StreamDirectory, StreamState
 from symphony_doctor.model.lookup import items_of, streams_with_rebuilt_index
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
-from symphony_doctor.model.stored_copy import Affected, StoredCopies, StoredCopy, is_named
+from symphony_doctor.model.stored_copy import Affected, BlockDamage, StoredCopies, StoredCopy, is_named
 from symphony_doctor.sources.content.block_files import BlockFiles, Listing, LocalBlocks, RemoteBlocks
 from symphony_doctor.sources.content.comparison import MessageFault, ReplicaComparison
 from symphony_doctor.sources.content.effort import Effort, StoppedError
@@ -155,11 +155,20 @@ class _StoreVerifier:
         self._results: dict[str, dict[_Key, StoredCopy | None]] = {node.directory: {} for node in nodes}
         answers = [answer for answer in seen if isinstance(answer, ServerAnswers) and answer.server_name]
         self._reindexed = _reindexed_streams(nodes, answers)
+        self._schedule_replicas(nodes, answers, stores)
+
+    def _schedule_replicas(
+        self, nodes: Sequence[NodeFiles], answers: list[ServerAnswers], stores: Mapping[str, BlockFiles]
+    ) -> None:
+        """Schedule the replicas of the chosen streams on each node whose store was read.
+
+        ``answers`` are the responses of the running servers, which give each replica its reported state.
+        """
         states = self._reported_states(answers)
         for node in nodes:
             if not isinstance(node.store, Seen) or not isinstance(node.stream_directories, Seen):
                 continue
-            server = next((answer.server_name for answer in answers if answer.directory == node.directory), None)
+            server = _server_name_of(node, answers)
             for stream in node.stream_directories.value:
                 if stream.name and self._is_chosen(stream.account, stream.name):
                     self._add(node, stream, stores[node.directory], server, states, is_any_up=bool(answers))
@@ -212,7 +221,7 @@ class _StoreVerifier:
                 f"{store}/{directory.account}/streams",
                 directory.config,
                 state,
-                is_live=isinstance(node.instance, Seen) and node.instance.value.is_running is True,
+                is_live=_is_known_to_run(node),
                 is_current=server in _current_servers(leader_state),
                 is_left_behind=is_any_up and server is None,
             )
@@ -273,7 +282,6 @@ class _StoreVerifier:
         A running server changes blocks while they are read. So if the first pass finds anything, a second pass follows
         after a pause, and only what both passes find counts.
         """
-        _, stream = key
         first_readers = self._readers(key, listed)
         if not first_readers:
             return
@@ -283,13 +291,7 @@ class _StoreVerifier:
         faults = first_faults
 
         if any(reader.damage or first_faults[reader] for reader in first_readers):
-            self._effort.total += sum(reader.size for reader in first_readers)
-            self._effort.pause(_PAUSE)
-            relisted = []
-            for reader in first_readers:
-                [listing] = reader.replica.files.listings(reader.replica.folder, [stream])
-                relisted.append((reader.replica, listing))
-            second_readers = self._readers(key, relisted)
+            second_readers = self._readers_after_pause(key, first_readers)
             if not second_readers:
                 return
             comparison = ReplicaComparison(second_readers, self._effort, intact_blocks, comparison.doubted)
@@ -300,6 +302,17 @@ class _StoreVerifier:
             first_reader = first_by_node[reader.replica.place]
             confirmed = _persistent_faults(faults[reader], first_faults[first_reader], reader, first_reader)
             self._results[reader.replica.place][key] = self._summarize(key, comparison, reader, first_reader, confirmed)
+
+    def _readers_after_pause(self, key: _Key, first_readers: Sequence[ReplicaReader]) -> list[ReplicaReader]:
+        """Let the servers finish their writes, list the replicas' blocks again, and return new readers of them."""
+        _, stream = key
+        self._effort.total += sum(reader.size for reader in first_readers)
+        self._effort.pause(_PAUSE)
+        relisted = []
+        for reader in first_readers:
+            [listing] = reader.replica.files.listings(reader.replica.folder, [stream])
+            relisted.append((reader.replica, listing))
+        return self._readers(key, relisted)
 
     def _readers(self, key: _Key, listed: Sequence[tuple[ReplicaDirectory, Listing]]) -> list[ReplicaReader]:
         """Return a reader for each replica that can be verified, and record the reason for each other one.
@@ -334,29 +347,11 @@ class _StoreVerifier:
         sequence, in which it differs from the other replicas.
         """
         _, stream = key
-        # a diagnosis may have had time for the checksums only in the second pass
-        was_unchecked_at_first = first_reader.is_unconfirmed and bool(faults)
-        first_damage = set(first_reader.damage)
-        damage = tuple(place for place in reader.damage if was_unchecked_at_first or place in first_damage)
-
-        sequences = set(faults)
-        subjects = [fault.subject for fault in faults.values()]
-        if damage:
-            sequences.update(reader.lost)
-            subjects = subjects or reader.subjects
-        names = names_of(stream, subjects, comparison.descriptions)
-        shown_names = tuple(map(self._redact, names[:_MAX_NAMES]))
-        affected = Affected(
-            len(sequences), min(sequences, default=0), max(sequences, default=0), shown_names, len(names)
-        )
+        damage = _confirmed_damage(reader, first_reader, has_faults=bool(faults))
+        affected = self._affected_messages(stream, comparison, faults, reader if damage else None)
 
         compared_count = sum(other.failure is None for other in comparison.readers if other is not reader)
-        unverified = reader.failure
-        if reader.is_unconfirmed and not compared_count:
-            # neither checksums nor another replica have confirmed its blocks
-            unverified = unverified or _too_large(stream)
-        if not comparison.is_complete and not faults:
-            unverified = unverified or Missing.of(Reason.CHANGING, stream)
+        unverified = _why_incomplete(stream, comparison, reader, compared_count=compared_count, has_faults=bool(faults))
         return StoredCopy(
             *key,
             size=reader.size,
@@ -367,6 +362,66 @@ class _StoreVerifier:
             is_contested=not damage and any(fault.is_contested for fault in faults.values()),
             unverified=unverified,
         )
+
+    def _affected_messages(
+        self,
+        stream: str,
+        comparison: ReplicaComparison,
+        faults: Mapping[int, MessageFault],
+        damaged_reader: ReplicaReader | None,
+    ) -> Affected:
+        """Return the count, the range of sequences, and the first few redacted names of a replica's bad messages.
+
+        These are the ``faults``, by sequence, in which it differs from the other replicas. If the replica has damaged
+        blocks, ``damaged_reader`` adds the messages that were lost from them.
+        """
+        sequences = set(faults)
+        subjects = [fault.subject for fault in faults.values()]
+        if damaged_reader is not None:
+            sequences.update(damaged_reader.lost)
+            subjects = subjects or damaged_reader.subjects
+        names = names_of(stream, subjects, comparison.descriptions)
+        shown_names = tuple(map(self._redact, names[:_MAX_NAMES]))
+        return Affected(len(sequences), min(sequences, default=0), max(sequences, default=0), shown_names, len(names))
+
+
+def _server_name_of(node: NodeFiles, answers: Iterable[ServerAnswers]) -> str | None:
+    """Return the name of a node's server; ``None`` if that server did not respond."""
+    return next((answer.server_name for answer in answers if answer.directory == node.directory), None)
+
+
+def _is_known_to_run(node: NodeFiles) -> bool:
+    return isinstance(node.instance, Seen) and node.instance.value.is_running is True
+
+
+def _confirmed_damage(
+    reader: ReplicaReader, first_reader: ReplicaReader, *, has_faults: bool
+) -> tuple[BlockDamage, ...]:
+    """Return the damage that the last pass over a replica found, as far as the first pass found it too.
+
+    A diagnosis may have had no time for checksums in the first pass. If the replica also differs from the others
+    (``has_faults``), the last pass alone counts then.
+    """
+    if first_reader.is_unconfirmed and has_faults:
+        return tuple(reader.damage)
+    first_damage = set(first_reader.damage)
+    return tuple(place for place in reader.damage if place in first_damage)
+
+
+def _why_incomplete(
+    stream: str, comparison: ReplicaComparison, reader: ReplicaReader, *, compared_count: int, has_faults: bool
+) -> Missing | None:
+    """Return why a replica was not fully verified; ``None`` if it was.
+
+    ``compared_count`` is the number of other replicas with which it was compared.
+    """
+    if reader.failure is not None:
+        return reader.failure
+    if reader.is_unconfirmed and compared_count == 0:
+        return _too_large(stream)  # neither checksums nor another replica have confirmed its blocks
+    if not comparison.is_complete and not has_faults:
+        return Missing.of(Reason.CHANGING, stream)
+    return None
 
 
 def _current_servers(leader_state: StreamState | None) -> tuple[str, ...]:
@@ -395,21 +450,25 @@ def _persistent_faults(
 
 
 def _reindexed_streams(nodes: Iterable[NodeFiles], answers: Iterable[ServerAnswers]) -> frozenset[_Key]:
-    """Return the replicated streams whose index a running server has rebuilt, according to its log.
+    """Return the first few replicated streams whose index a running server has rebuilt, according to its log.
 
-    The log names no account, so every stream of that name counts. Servers that report their replicas are skipped,
-    because the check JS016 compares those.
+    Servers that report the state of their replicas are skipped, because check JS016 finds diverged replicas by
+    comparing those reports.
     """
     unreported = {server.directory for server in answers if not isinstance(server.jetstream, Seen)}
     keys: set[_Key] = set()
     for node in nodes:
-        if node.directory not in unreported:
-            continue
-        names = streams_with_rebuilt_index(node.log)
-        for directory in items_of(node.stream_directories):
-            if directory.name in names and directory.config is not None and directory.config.num_replicas > 1:
-                keys.add((directory.account, directory.name))
+        if node.directory in unreported:
+            keys.update(_reindexed_replicas_on(node))
     return frozenset(sorted(keys)[:_MAX_REINDEXED])
+
+
+def _reindexed_replicas_on(node: NodeFiles) -> Iterator[_Key]:
+    """Yield the replicated streams on a node whose index was rebuilt. The log names no account, so any counts."""
+    names = streams_with_rebuilt_index(node.log)
+    for directory in items_of(node.stream_directories):
+        if directory.name in names and directory.config is not None and directory.config.num_replicas > 1:
+            yield directory.account, directory.name
 
 
 def _is_block_missing(listings: Iterable[Listing]) -> bool:

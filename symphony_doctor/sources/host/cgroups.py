@@ -29,19 +29,28 @@ _NO_LIMIT: Final = 2**60
 def groups_of(text: str) -> Iterator[str]:
     """Yield the cgroups that may limit a process, as paths below /sys/fs/cgroup, from its ``/proc/PID/cgroup``.
 
-    Those of cgroup v1 come first, then that of v2 with all its parents, and last the roots of the hierarchies. In a
-    container, the roots are its own group: the path in that file may be the one on the host.
+    Each line of that file is HIERARCHY:CONTROLLERS:PATH. The groups of cgroup v1 come first, then those of v2, which is
+    hierarchy 0. The roots come last: inside a container, the root is the container's own group, while PATH may be
+    valid only on the host.
     """
     entries = [line.split(":", 2) for line in text.splitlines() if line.count(":") > 1]
     for controller in ("cpu", "memory"):
         yield from (f"{controller}{path}" for _, controllers, path in entries if controller in controllers.split(","))
     for hierarchy, _, path in entries:
-        if hierarchy == "0":  # cgroup v2
-            # its place in a hybrid hierarchy, in which the other controllers use cgroup v1
-            yield f"unified{path}"
-            parts = path.strip("/").split("/")
-            yield from ("/".join(parts[:end]) for end in range(len(parts), 0, -1))
+        if hierarchy == "0":
+            yield from _v2_groups(path)
     yield from ("", "cpu", "memory")
+
+
+def _v2_groups(path: str) -> Iterator[str]:
+    """Yield the directories that may limit a cgroup v2: for /a/b, these are unified/a/b, a/b and its parent a.
+
+    A host that uses both versions of cgroups mounts v2 below ``unified``.
+    """
+    yield f"unified{path}"
+    parts = path.strip("/").split("/")
+    for end in range(len(parts), 0, -1):
+        yield "/".join(parts[:end])
 
 
 def limits_of(lines: Iterable[str]) -> tuple[CpuThrottling, MemoryUse]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from symphony_doctor.formats.services.command_line import is_server, overriding_options
-from symphony_doctor.model.instance import Instance, Override
+from symphony_doctor.model.instance import Instance, Override, UnitStart
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, directories_in
 from symphony_doctor.sources.discovery.systemd import SymphonyUnit, units
 from symphony_doctor.sources.host.machine import Machine, Process
@@ -41,29 +41,52 @@ def instance_of(node: NodeDirectory, machine: Machine) -> Instance | None:
     if unit is None and not processes:
         return None
     is_surely_stopped = unit is not None and sees_all_processes and _has_no_process(unit, node, machine)
-    is_running = None
-    if processes or is_surely_stopped:
-        is_running = bool(processes)
-
-    start = None
-    if unit is not None:
-        start = unit_start_of(node, unit, processes, machine)
-        if start is not None and _unit_claim(unit, node, machine) is _Claim.OTHER:
-            start = replace(start, starts_other_node=True)
-    directory_of_unit = unit.working_directory if unit is not None else ""
-    working_directory = _working_directory(processes, machine) or directory_of_unit
-    if start is not None and working_directory in start.absent_paths and start.data_directories:
-        working_directory = start.data_directories[0]  # the unit is wrong, and the node has not lost its data
+    start = _next_start(node, unit, processes, machine)
+    working_directory = _data_directory(unit, start, processes, machine)
     return Instance(
         unit=unit.name if unit is not None else _unit_in_cgroups(processes, machine),
         working_directory=working_directory,
-        is_running=is_running,
+        is_running=_is_running(processes, is_surely_stopped=is_surely_stopped),
         has_own_network=any(map(machine.has_own_network, processes)),
         started_at=latest_start(process.started_at for process in processes),
         user=_user_of(unit, processes, machine),
         start=start,
         overrides=overrides_in(process.words for process in processes),
     )
+
+
+def _is_running(processes: Sequence[Process], *, is_surely_stopped: bool) -> bool | None:
+    """Tell whether a node runs; ``None`` if it has no visible process, but may have a hidden one."""
+    if processes:
+        return True
+    return False if is_surely_stopped else None
+
+
+def _next_start(
+    node: NodeDirectory, unit: SymphonyUnit | None, processes: Sequence[Process], machine: Machine
+) -> UnitStart | None:
+    """Describe how a node's unit will start its server, and whether by mistake with the files of another node."""
+    if unit is None:
+        return None
+    start = unit_start_of(node, unit, processes, machine)
+    if start is not None and _unit_claim(unit, node, machine) is _Claim.OTHER:
+        return replace(start, starts_other_node=True)
+    return start
+
+
+def _data_directory(
+    unit: SymphonyUnit | None, start: UnitStart | None, processes: list[Process], machine: Machine
+) -> str:
+    """Return the working directory of a node: that of its processes, else that of its unit; empty if unknown.
+
+    If that directory does not exist, but the node's data was found in another one, return the latter. The unit is then
+    wrong, and the node has not lost its data.
+    """
+    directory_of_unit = unit.working_directory if unit is not None else ""
+    working_directory = _working_directory(processes, machine) or directory_of_unit
+    if start is not None and working_directory in start.absent_paths and start.data_directories:
+        return start.data_directories[0]
+    return working_directory
 
 
 def servers_of(node: NodeDirectory, machine: Machine) -> list[Process]:
@@ -73,26 +96,28 @@ def servers_of(node: NodeDirectory, machine: Machine) -> list[Process]:
 
 
 def environment_of(node: NodeDirectory, machine: Machine) -> dict[str, str]:
-    """Return the variables of a node's server, which nats.config can use, as far as they can be known.
+    """Return the environment variables of a node's server, which nats.config can use, as far as they can be known.
 
-    Each comes from the running process, else from the unit or the container. The doctor's own are never used.
-    A unit that was edited since the start comes first: nats.config is read as the next start will read it.
+    The values of the running process win over those that its unit or container declares. If the unit was edited since
+    the start, the unit wins instead, because the doctor reads nats.config as the next start will read it.
     """
     unit, processes = _service_of(node, machine)
-    if node.container is not None:
-        declared = node.container.environment
-    elif unit is not None:
-        declared = unit.environment
-    else:
-        declared = _merge_environments(
-            [candidate.environment for candidate in _candidate_units(node, machine).values()]
-        )
+    declared = _declared_environment(node, unit, machine)
     running = _merge_environments([machine.variables(process) for process in processes])
     start = unit_start_of(node, unit, processes, machine) if unit is not None else None
     if start is not None and start.is_edited:
-        # the unit's values win, except those with %: only the process has the expansion of such a specifier of systemd
+        # A declared value with a systemd specifier, such as %h, is an exception: only the process has its expansion.
         running = {name: value for name, value in running.items() if name not in declared or "%" in declared[name]}
     return {**declared, **running}
+
+
+def _declared_environment(node: NodeDirectory, unit: SymphonyUnit | None, machine: Machine) -> Mapping[str, str]:
+    """Return the variables of a node's container, else of its unit, else of all the units that may be its own."""
+    if node.container is not None:
+        return node.container.environment
+    if unit is not None:
+        return unit.environment
+    return _merge_environments([candidate.environment for candidate in _candidate_units(node, machine).values()])
 
 
 def overrides_in(command_lines: Iterable[Sequence[str]]) -> tuple[Override, ...]:
@@ -168,25 +193,38 @@ def _candidate_units(node: NodeDirectory, machine: Machine) -> dict[str, Symphon
 
 
 def _is_misconfigured_unit_of(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
-    """Tell whether a unit is that of a node, although a mistake in its command leads to no or another configuration.
+    """Tell whether a unit belongs to a node, although a mistake in its command leads to another configuration or none.
 
-    If the node still runs under a service, that service decides. Otherwise, a unit that leads to no configuration
-    belongs to a node in a usual directory, provided that the unit's working directory has the data of a node.
+    If the node still runs under a service, the unit must be that service. If it does not, only a unit that leads to
+    no configuration can be the node's, and both must look like a standard installation.
     """
     leads_nowhere = _unit_claim(unit, node, machine) is _Claim.UNKNOWN
     if not leads_nowhere and not is_server(unit.program):
-        return False  # a wrapper can start several nodes
-    supervised = [process for process in machine.processes() if not is_started_by_hand(process)]
-    units_of_node = {process.unit for process in supervised if _process_claim(process, node, machine) is _Claim.NAMED}
-    if units_of_node or not leads_nowhere:
-        return unit.name in units_of_node
+        return False  # a wrapper can start several nodes, so leading to another node is not a mistake
+    running_units = _units_that_run(node, machine)
+    if running_units:
+        return unit.name in running_units
+    return leads_nowhere and _is_standard_installation(unit, node, machine)
 
+
+def _units_that_run(node: NodeDirectory, machine: Machine) -> set[str]:
+    """Return the names of the units with a process whose command names a node's directory."""
+    supervised = [process for process in machine.processes() if not is_started_by_hand(process)]
+    return {process.unit for process in supervised if _process_claim(process, node, machine) is _Claim.NAMED}
+
+
+def _is_standard_installation(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:
+    """Tell whether a node has its configuration in a usual place, and a unit's working directory has a node's data.
+
+    Several nodes on one host use subdirectories with matching names, such as /etc/symphony/node2 for the configuration
+    and /var/lib/symphony/node2 for the data.
+    """
     is_usual = node.directory in map(machine.at, USUAL_DIRECTORIES)
-    # nodes on one host have directories such as /etc/symphony/node2 and /var/lib/symphony/node2
     has_same_name = node.directory.name == Path(unit.working_directory).name
     is_below_usual = has_same_name and node.directory.parent in map(machine.at, USUAL_DIRECTORIES)
-    is_installed = (is_usual or is_below_usual) and has_configuration(node.directory, machine)
-    return is_installed and bool(unit.working_directory) and has_data(machine.at(unit.working_directory), machine.files)
+    if not (is_usual or is_below_usual) or not has_configuration(node.directory, machine):
+        return False
+    return bool(unit.working_directory) and has_data(machine.at(unit.working_directory), machine.files)
 
 
 def _unit_claim(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> _Claim:
@@ -213,25 +251,39 @@ def _judge_directories(named: Sequence[Path], assumed: Sequence[Path], node: Nod
     """Judge whether the directories of a unit or a process lead to a node.
 
     ``named`` are those in its command, and ``assumed`` those that its program may have built in. The first one with a
-    configuration decides. If none has one, the node may have lost its files, so the directory alone counts.
+    configuration decides. A node on the host may have lost its files, so its directory counts even without them.
     """
     directories = (*named, *assumed)
     with_configuration = [directory for directory in directories if has_configuration(directory, machine)]
-    # containers can share a directory, and have their own nats.config mounted into it
-    comparable = directories if node.mounted_config is None else ()
-    same_as_node = [directory for directory in comparable if machine.is_same(directory, node.directory)]
-    deciding = with_configuration[0] if with_configuration else None
-    is_deciding_named = deciding in named
-    is_on_host = node.container is None
+    same_as_node = _directories_of_node(directories, node, machine)
+    matches_without_files = same_as_node if node.container is None else []
+    deciding = next(iter(with_configuration), None)
 
-    names_node = any(directory in named for directory in same_as_node)
-    if names_node and is_on_host and not is_deciding_named:
+    if deciding is not None and deciding in named:
+        return _Claim.NAMED if _has_config_of(node, deciding, same_as_node, machine) else _Claim.OTHER
+    if not set(matches_without_files).isdisjoint(named):
         return _Claim.NAMED
     if deciding is None:
-        return _Claim.ASSUMED if same_as_node and is_on_host else _Claim.UNKNOWN
-    if deciding in same_as_node or machine.is_same(deciding / "nats.config", node.nats_config):
-        return _Claim.NAMED if is_deciding_named else _Claim.ASSUMED
-    return _Claim.OTHER if is_deciding_named else _Claim.UNKNOWN
+        is_assumed = bool(matches_without_files)
+    else:
+        is_assumed = _has_config_of(node, deciding, same_as_node, machine)
+    return _Claim.ASSUMED if is_assumed else _Claim.UNKNOWN
+
+
+def _directories_of_node(directories: Iterable[Path], node: NodeDirectory, machine: Machine) -> list[Path]:
+    """Return those directories that are the same as a node's directory.
+
+    None count if the node has a mounted nats.config, because containers can share a directory and each mount their own
+    file into it.
+    """
+    if node.mounted_config is not None:
+        return []
+    return [directory for directory in directories if machine.is_same(directory, node.directory)]
+
+
+def _has_config_of(node: NodeDirectory, directory: Path, own_directories: Sequence[Path], machine: Machine) -> bool:
+    """Tell whether a directory is one of a node's ``own_directories``, or contains the node's very nats.config."""
+    return directory in own_directories or machine.is_same(directory / "nats.config", node.nats_config)
 
 
 def _has_no_process(unit: SymphonyUnit, node: NodeDirectory, machine: Machine) -> bool:

@@ -60,9 +60,7 @@ def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dic
         processes_by_node[node.place] = [server.folder for server in servers]
 
     before = {process: _waiting_threads(process) for process in chain.from_iterable(processes_by_node.values())}
-    if any(before.values()):
-        time.sleep(WAIT)
-    after = {process: _waiting_threads(process) if threads else {} for process, threads in before.items()}
+    after = _sample_again(before)
 
     pressures = {}
     for place, processes in processes_by_node.items():
@@ -72,6 +70,17 @@ def local_pressure(nodes: Iterable[NodeDirectory], machine: LocalMachine) -> dic
         else:
             pressures[place] = unknown_pressure(NO_PROCESS)
     return pressures
+
+
+def _sample_again(first_sample: Mapping[Path, Mapping[str, str]]) -> dict[Path, dict[str, str]]:
+    """Return the threads of each process that wait for a disk ``WAIT`` seconds after a first sample.
+
+    Only a thread that waits in both samples counts as blocked. So a process without waiting threads in the first
+    sample is not read again, and if there are none at all, this returns at once.
+    """
+    if any(first_sample.values()):
+        time.sleep(WAIT)
+    return {process: _waiting_threads(process) if threads else {} for process, threads in first_sample.items()}
 
 
 def remote_pressure(report: Evidence[bytes], node: NodeDirectory, known: Collection[int] = ()) -> ProcessPressure:

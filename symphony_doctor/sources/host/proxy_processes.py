@@ -13,7 +13,7 @@ from symphony_doctor.model.load_balancer import LoadBalancer
 
 
 def served_here(balancers: Iterable[LoadBalancer], processes: Path = Path("/proc")) -> set[str]:
-    """Return the files that a running load balancer names in its command line, or that are in its folder in /etc."""
+    """Return the paths of those configuration files that a load balancer running on this machine has loaded."""
     program_by_path = {
         balancer.path: balancer.content.value.program.lower()
         for balancer in balancers
@@ -24,13 +24,20 @@ def served_here(balancers: Iterable[LoadBalancer], processes: Path = Path("/proc
     served_paths = set()
     for running_program, named_files in _running_balancers(set(program_by_path.values()), processes):
         for path, program in program_by_path.items():
-            if program != running_program:
-                continue
-            real_path = Path(os.path.realpath(path))
-            are_all_in_etc = all(file.is_relative_to(f"/etc/{program}") for file in (real_path, *named_files))
-            if real_path in named_files or are_all_in_etc:
+            if program == running_program and _is_loaded(path, program, named_files):
                 served_paths.add(path)
     return served_paths
+
+
+def _is_loaded(path: str, program: str, named_files: set[Path]) -> bool:
+    """Tell whether a running ``program``, whose command line has ``named_files``, uses the file at ``path``.
+
+    It does if it names the file. A file in the program's standard folder, such as /etc/nginx, counts too, unless the
+    command line names a file outside that folder.
+    """
+    real_path = Path(os.path.realpath(path))
+    are_all_in_etc = all(file.is_relative_to(f"/etc/{program}") for file in (real_path, *named_files))
+    return real_path in named_files or are_all_in_etc
 
 
 def _running_balancers(programs: set[str], processes: Path) -> Iterator[tuple[str, set[Path]]]:

@@ -28,7 +28,7 @@ from symphony_doctor.formats.services.kubernetes_objects import (
 )
 from symphony_doctor.model.evidence import Missing, Reason
 from symphony_doctor.sources.discovery.container import Container
-from symphony_doctor.sources.discovery.docker import ITS_OWN_PATHS, docker_of, with_running_containers
+from symphony_doctor.sources.discovery.docker import ITS_OWN_PATHS, Docker, docker_of, with_running_containers
 from symphony_doctor.sources.discovery.program import ask
 from symphony_doctor.sources.discovery.search import FILES, SYMPHONY, FoundNode, Search, directories_in
 from symphony_doctor.sources.node.directory import NodeDirectory
@@ -108,15 +108,12 @@ def kubectl_of(environment: Mapping[str, str]) -> Kubectl:
 
 
 def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
-    """Find the nodes in a namespace. If it is empty, search that of the current context, then all namespaces.
+    """Find the nodes in a Kubernetes namespace. Without a name, search the current namespace, and then all of them.
 
     If several namespaces have nodes, none is returned, and a note asks the user to choose one.
     """
     search = Search(Path("/"))
-    candidates: list[_Candidate] = []
-    for pod in _list_pods(search, namespace, kubectl):
-        containers = sorted(pod.spec.containers, key=_rank)
-        candidates += (_Candidate(pod, container) for container in containers if _may_run_symphony(pod, container))
+    candidates = _candidates_in(_list_pods(search, namespace, kubectl))
     for pod, _ in candidates[_MAX_PODS:]:
         search.note(f"pod {pod.metadata.name} was not searched: more than {_MAX_PODS} pods look like Symphony")
     search.found.extend(_nodes_among(candidates[:_MAX_PODS], search, kubectl))
@@ -129,27 +126,48 @@ def find_kubernetes(namespace: str, kubectl: Kubectl) -> Search:
     return search
 
 
+def _candidates_in(pods: Iterable[PodObject]) -> list[_Candidate]:
+    """Return the containers of these pods that may run Symphony, the likeliest of each pod first."""
+    candidates: list[_Candidate] = []
+    for pod in pods:
+        containers = sorted(pod.spec.containers, key=_rank)
+        candidates += (_Candidate(pod, container) for container in containers if _may_run_symphony(pod, container))
+    return candidates
+
+
 def _nodes_among(candidates: Sequence[_Candidate], search: Search, kubectl: Kubectl) -> Iterator[FoundNode]:
-    """Search the containers for a configuration, and yield a node for each pod in which one of them has it."""
+    """Yield a node for each pod in which one of the candidate containers has a configuration.
+
+    Only the first such container of a pod counts, because a sidecar that reloads the server mounts the same files.
+    """
+    read_values = cache(partial(_read_values, kubectl))
+    pods_with_node: set[tuple[str, str]] = set()
+    for (pod, container), directories in _locate_configurations(candidates, search, kubectl):
+        if directories is not None and pod.key not in pods_with_node:
+            pods_with_node.add(pod.key)
+            origin = f"pod of {pod.workload}" if pod.workload else "pod without a workload"
+            yield FoundNode(_node_of_pod(pod, container, directories, read_values), origin)
+
+
+def _locate_configurations(
+    candidates: Sequence[_Candidate], search: Search, kubectl: Kubectl
+) -> Iterator[tuple[_Candidate, _ConfigDirectories | None]]:
+    """Yield each container with the directories of its configuration files, or with ``None`` if it has none.
+
+    The running containers are searched concurrently. A pod that does not run has its files where another pod of its
+    workload has them. Failing that, the directories are inferred from the pod's specification.
+    """
     with ThreadPoolExecutor(8) as threads:
         results = list(threads.map(lambda candidate: _search_container(search, kubectl, *candidate), candidates))
-    # a pod that does not run has its files where the others of its workload have them
     by_workload = {
         (pod.workload, container.name): directories
         for (pod, container), directories in zip(candidates, results, strict=True)
         if directories and pod.workload
     }
-    read_values = cache(partial(_read_values, kubectl))
-    pods_with_node: set[tuple[str, str]] = set()
-    for (pod, container), result in zip(candidates, results, strict=True):
-        directories = (
-            result or by_workload.get((pod.workload, container.name)) or _infer_directories(pod, container, kubectl)
-        )
-        # only the first container counts: a sidecar that reloads the server mounts the same files
-        if directories is not None and pod.key not in pods_with_node:
-            pods_with_node.add(pod.key)
-            origin = f"pod of {pod.workload}" if pod.workload else "pod without a workload"
-            yield FoundNode(_node_of_pod(pod, container, directories, read_values), origin)
+    for candidate, result in zip(candidates, results, strict=True):
+        pod, container = candidate
+        of_sibling = by_workload.get((pod.workload, container.name))
+        yield candidate, result or of_sibling or _infer_directories(pod, container, kubectl)
 
 
 def with_containers(
@@ -160,16 +178,11 @@ def with_containers(
     With ``adds_pods``, add the pods that their StatefulSet has created since.
     """
     docker = docker_of(environment)
-    updated_nodes = []
-    for node in nodes:
-        if node.container and node.container.output_of:
-            updated_nodes.append(replace(node, container=docker.as_running(node.container)))
-        else:
-            updated_nodes.append(node)
+    updated_nodes = [_with_running_container(node, docker) for node in nodes]
     if not any(isinstance(node.host, ContainerHost) for node in updated_nodes):
         return tuple(updated_nodes)
 
-    # only a node without a container is described anew, so forget the old descriptions
+    # The look-ups below skip a node whose container is described already, so remove the outdated descriptions first.
     undescribed = (
         replace(node, container=None) if isinstance(node.host, ContainerHost) else node for node in updated_nodes
     )
@@ -179,8 +192,18 @@ def with_containers(
     return with_pods((*with_docker, *new_pods), kubectl)
 
 
+def _with_running_container(node: NodeDirectory, docker: Docker) -> NodeDirectory:
+    """Return a node with the present state of its container, if it has one whose output Docker provides."""
+    if node.container and node.container.output_of:
+        return replace(node, container=docker.as_running(node.container))
+    return node
+
+
 def _new_pods(nodes: Sequence[NodeDirectory], kubectl: Kubectl) -> Iterator[NodeDirectory]:
-    """Yield the further pods in the StatefulSet of the first pod among some nodes. They have the same paths."""
+    """Yield a node for each pod that the StatefulSet of the known ``nodes`` has beyond them, as after a scale-up.
+
+    All pods of a StatefulSet have their files at the same paths, so the first known pod serves as the model.
+    """
     pod_nodes = [(node.host, node) for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
     if not pod_nodes:
         return

@@ -64,6 +64,12 @@ def pods_of(
         if node.container is not None and node.container.service:
             pods[node.place] = compose.pod_of_service(node.container.project, node.container.service)
 
+    return pods | _kubernetes_pods(container_hosts, kubectl)
+
+
+def _kubernetes_pods(container_hosts: Mapping[str, ContainerHost], kubectl: Kubectl) -> dict[str, Evidence[Pod]]:
+    """Describe those hosts that are Kubernetes pods, by the place of their node. Each namespace is queried once."""
+    pods: dict[str, Evidence[Pod]] = {}
     hosts_by_namespace: dict[str, dict[str, ContainerHost]] = {}
     for place, host in container_hosts.items():
         if host.is_pod:
@@ -228,14 +234,19 @@ def _services(
     if isinstance(ingresses, Missing):
         # the Ingresses matter only for a Service without affinity of its own
         return Seen(pod_services, "services") if all(service.has_affinity for service in pod_services) else ingresses
+    return Seen(_with_ingress_affinity(pod_services, ingresses), "services")
+
+
+def _with_ingress_affinity(
+    services: Sequence[PodService], ingresses: Sequence[IngressObject]
+) -> tuple[PodService, ...]:
+    """Return the Services, and mark those behind an Ingress with session affinity as having that affinity too."""
     behind_affinity = set(
         chain.from_iterable(ingress.services for ingress in ingresses if ingress.metadata.has_affinity)
     )
-    with_affinity = tuple(
-        replace(service, has_affinity=service.has_affinity or service.name in behind_affinity)
-        for service in pod_services
+    return tuple(
+        replace(service, has_affinity=service.has_affinity or service.name in behind_affinity) for service in services
     )
-    return Seen(with_affinity, "services")
 
 
 def _budgets(pod: PodObject, budgets: tuple[BudgetObject, ...] | Missing) -> Evidence[tuple[str, ...]]:

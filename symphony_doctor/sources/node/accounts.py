@@ -54,10 +54,7 @@ class ResolverDirectory(PartialRead):
         if isinstance(names, Missing):
             return names
 
-        files_by_name = self._files_by_name.copy()
-        if not self.is_complete:
-            # a broken or missing file may be in the middle of a write
-            files_by_name = {name: file for name, file in files_by_name.items() if not _needs_second_read(file)}
+        files_by_name = self._settled_files()
         unread_count = sum(_is_pending(name, files_by_name) for name in names.value)
         if not unread_count:
             files = _existing_files(files_by_name[name] for name in names.value)
@@ -67,12 +64,18 @@ class ResolverDirectory(PartialRead):
         read_count = total - unread_count
         failure = None if self.is_complete else over
         lacking = partly(f"{read_count:,} of {total:,} account JWTs", read_count, total, failure, seconds)
-        unread_flaw = Flaw(lacking.state.value, "")
-        files = _existing_files(
-            AccountFile(name, 0, unread_flaw) if _is_pending(name, files_by_name) else files_by_name[name]
-            for name in names.value
-        )
-        return Seen(files, str(self.directory), lacking)
+        return Seen(_with_placeholders(names.value, files_by_name, lacking), str(self.directory), lacking)
+
+    def _settled_files(self) -> dict[str, AccountFile | None]:
+        """Return a copy of the files that were read so far, by name.
+
+        A broken or missing file may be in the middle of a write, so it is read a second time at the end. Until reading
+        is complete, such a file is omitted.
+        """
+        files_by_name = self._files_by_name.copy()
+        if self.is_complete:
+            return files_by_name
+        return {name: file for name, file in files_by_name.items() if not _needs_second_read(file)}
 
     def is_link_or_mount_point(self) -> bool:
         """Tell whether the directory is itself a symbolic link or a mount point."""
@@ -163,6 +166,16 @@ def _why_unread(files: tuple[AccountFile, ...]) -> Missing | None:
 
 def _existing_files(files: Iterable[AccountFile | None]) -> tuple[AccountFile, ...]:
     return tuple(file for file in files if file is not None)
+
+
+def _with_placeholders(
+    names: Iterable[str], files_by_name: Mapping[str, AccountFile | None], reason: Missing
+) -> tuple[AccountFile, ...]:
+    """Return the named files that exist. A file that was not read yet has the ``reason`` in place of its token."""
+    unread_flaw = Flaw(reason.state.value, "")
+    return _existing_files(
+        AccountFile(name, 0, unread_flaw) if _is_pending(name, files_by_name) else files_by_name[name] for name in names
+    )
 
 
 def _is_pending(name: str, files_by_name: Mapping[str, AccountFile | None]) -> bool:

@@ -33,12 +33,11 @@ def read_route_trust(
 ) -> RouteTrust | None:
     """Read the signers of a node's route certificate, and the CA certificates that it accepts on routes.
 
-    Symphony uses the files of the client port where the cluster block has none. Return ``None`` without a CA file,
-    if a file cannot be read, or if the certificate file also contains the private key, which is never read.
+    ``named`` are the certificate files that its nats.config names. Return ``None`` if routes have no certificate and
+    CA file that the doctor can read.
     """
-    files_by_port = {file.port: file for file in named}
-    route_file = files_by_port.get(Port.ROUTE) or files_by_port.get(Port.CLIENT)
-    if route_file is None or route_file.holds_key or not route_file.authorities:
+    route_file = _route_certificate_file(named)
+    if route_file is None:
         return None
     certificate_path = _locate(route_file.path, directory, files)
     ca_path = _locate(route_file.authorities, directory, files)
@@ -50,10 +49,22 @@ def read_route_trust(
         leaf_signer = parse_signers(certificate_pem.value, str(certificate_path))[:1]
         chain = parse_pem(certificate_pem.value, str(certificate_path)).chain
         accepted_signers = parse_signers(ca_pem.value, str(ca_path))
-        chain_signers = chain.signers if chain else ()
-        return RouteTrust(str(certificate_path), (*leaf_signer, *chain_signers), str(ca_path), accepted_signers)
     except FormatError:
         return None  # another check reports a certificate that cannot be read
+    chain_signers = chain.signers if chain else ()
+    return RouteTrust(str(certificate_path), (*leaf_signer, *chain_signers), str(ca_path), accepted_signers)
+
+
+def _route_certificate_file(named: tuple[CertificateFile, ...]) -> CertificateFile | None:
+    """Return the certificate of the route port, or else that of the client port, which Symphony then uses for routes.
+
+    Return ``None`` if it has no CA file, or if its file also contains the private key, which the doctor never reads.
+    """
+    files_by_port = {file.port: file for file in named}
+    route_file = files_by_port.get(Port.ROUTE) or files_by_port.get(Port.CLIENT)
+    if route_file is None or route_file.holds_key or not route_file.authorities:
+        return None
+    return route_file
 
 
 def locate_client_tls(named: tuple[CertificateFile, ...], directory: Path, files: FileSystem) -> ClientTls | None:

@@ -28,22 +28,28 @@ _MAX_TIMES: Final = 5
 
 
 def denied_in_store(store: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:
-    """Yield what ``user`` cannot use of ``store``, the directory ``jetstream``, and of the store_dir around it.
+    """Yield the parts of a JetStream store that the server's ``user`` cannot use, because another user owns them.
 
-    ``tree`` is the listing of ``store``. A store_dir that other programs use too is never reported.
+    ``store`` is the directory ``jetstream``, and ``tree`` is its listing. Its parent, the store_dir, is reported too if
+    it is in the way, unless other programs keep files there.
     """
     denied_paths = _denied_paths(tree, user, is_store=True)
+    is_store_denied = "" in denied_paths  # the paths are relative to the store
     store_dir = files.resolve(store.parent)
     entry = files.entry(store_dir)
     if entry is not None and entry.user != user:
-        cannot_enter = not entry.mode & (stat.S_IXGRP | stat.S_IXOTH)
-        cannot_create_store = not files.exists(store) and _is_denied(entry, user)
-        is_store_denied = "" in denied_paths
-        is_affected = cannot_enter or cannot_create_store or is_store_denied
-        if is_affected and _contains_only_store(store_dir, files):
+        is_in_the_way = _blocks_store(entry, store, user, files) or is_store_denied
+        if is_in_the_way and _contains_only_store(store_dir, files):
             yield DeniedData(str(store_dir), str(store_dir), entry.user, files.changed_at(store_dir), is_tree=False)
     if tree is not None and denied_paths:
         yield _summarize_denied(store, tree, denied_paths, files)
+
+
+def _blocks_store(store_dir: Entry, store: Path, user: int, files: FileSystem) -> bool:
+    """Tell whether a store_dir of another owner keeps ``user`` from entering it, or from creating a missing store."""
+    cannot_enter = not store_dir.mode & (stat.S_IXGRP | stat.S_IXOTH)
+    cannot_create_store = not files.exists(store) and _is_denied(store_dir, user)
+    return cannot_enter or cannot_create_store
 
 
 def denied_in_resolver(directory: Path, tree: Tree | None, user: int, files: FileSystem) -> Iterator[DeniedData]:

@@ -16,7 +16,7 @@ from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.formats.nats.first_meta_state import is_adopted
 from symphony_doctor.model import timing
 from symphony_doctor.model.evidence import Missing, Seen
-from symphony_doctor.model.jetstream import Assignment, Position, Store
+from symphony_doctor.model.jetstream import Assignment, Position, Store, StreamConfig
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.sources.files.file_system import MAX_ENTRIES, FileSystem
 from symphony_doctor.sources.node.store import LARGEST_BLOCK, META_LIMIT, block_names
@@ -27,10 +27,11 @@ _MAX_STREAMS: Final = 1000
 
 
 def single_replicas(node: NodeFiles, assignments: Iterable[Assignment]) -> list[Assignment]:
-    """Return the streams on a node's disk that have one replica, and have neither a mirror nor sources.
+    """Return the assignments of the streams on a node's disk that have one replica, and no mirror or sources.
 
-    Only the assignment of a stream with one replica has a time of creation. Streams that `join` has adopted are
-    omitted: they are older than the meta group without any loss.
+    Such a stream is recognized by ``created_at``, which only the assignment of a stream with one replica has.
+    Streams that `join` has adopted are omitted, because they are older than the meta group although nothing was
+    lost.
     """
     candidates = {
         (assignment.account, assignment.stream): assignment
@@ -42,11 +43,14 @@ def single_replicas(node: NodeFiles, assignments: Iterable[Assignment]) -> list[
     streams = []
     for directory in items_of(node.stream_directories):
         assignment = candidates.get((directory.account, directory.name))
-        config = directory.config
-        has_own_messages = config is not None and config.mirror is None and not config.sources
-        if assignment is not None and has_own_messages:
+        if assignment is not None and _has_own_messages(directory.config):
             streams.append(assignment)
     return streams
+
+
+def _has_own_messages(config: StreamConfig | None) -> bool:
+    """Tell whether a stream is known not to copy its messages from other streams."""
+    return config is not None and config.mirror is None and not config.sources
 
 
 def beginning_of(store: Store, files: FileSystem) -> float:
@@ -72,10 +76,11 @@ def with_recreated(assignments: Iterable[Assignment], node: NodeFiles, files: Fi
 def _first_message_if_recreated(
     store: Store, stream: Assignment, began_at: float, files: FileSystem
 ) -> Position | None:
-    """Return the first message of a stream whose files and sequences all begin after ``began_at``, else ``None``.
+    """Return a stream's first message if the stream started again from nothing after ``began_at``; else ``None``.
 
-    An empty stream has sequence 0. A stream that was only copied from another node does not count, because its
-    messages keep their times. Neither does a purged stream, because a purge removes the first block.
+    Its files must be newer than that time, and it must begin with a new message 1. If it is still empty, the result
+    has sequence 0. A stream that was only copied from another node does not count, because its messages keep their
+    times. Neither does a purged stream, because a purge removes the first block.
     """
     folder = Path(store.path, stream.account, "streams", stream.stream)
     meta_path = folder / "meta.inf"
@@ -91,7 +96,12 @@ def _first_message_if_recreated(
         return None
     if not first_block.value:
         return Position(stream.account, stream.stream, 0, 0.0) if len(blocks) == 1 else None
-    first = next(raft_state.records(first_block.value), None)
+    return _first_message_if_new(stream, first_block.value, began_at)
+
+
+def _first_message_if_new(stream: Assignment, first_block: bytes, began_at: float) -> Position | None:
+    """Return the position of a stream's first record, if it is message 1 and was published after ``began_at``."""
+    first = next(raft_state.records(first_block), None)
     if first is None or first.sequence != 1 or first.at < began_at:
         return None  # the stream has, or had, messages from before the store began
     if not first.content:

@@ -35,12 +35,7 @@ def read_second_copies(store: Path, neighbours: Iterable[str], files: FileSystem
 
 
 def _streams_in_point(point: str, store: Path, files: FileSystem) -> tuple[KeptStream, ...] | None:
-    """Return the streams of a restore point; ``None`` if a part of it cannot be listed.
-
-    A stream counts as lost if its live directory in ``store`` lacks the marker file of the restore point, because
-    the server has then deleted that directory. A restore point that was compared with the store contains only lost
-    streams.
-    """
+    """Return the streams of a restore point, and whether ``store`` has lost each; ``None`` if a listing fails."""
     accounts = files.list_directory(point, MAX_ENTRIES)
     if isinstance(accounts, Missing):
         return None
@@ -55,10 +50,19 @@ def _streams_in_point(point: str, store: Path, files: FileSystem) -> tuple[KeptS
         for name in names.value:
             if name.startswith("."):
                 continue  # its removal was interrupted
-            marker_file = f"{store}/{account}/streams/{name}/{witness_of(point)}"
-            is_lost = point.endswith(COMPARED_SUFFIX) or _is_absent(marker_file, files)
+            is_lost = _is_lost_since(point, f"{store}/{account}/streams/{name}", files)
             streams.append(KeptStream(account, name, is_lost))
     return tuple(streams)
+
+
+def _is_lost_since(point: str, live_directory: str, files: FileSystem) -> bool:
+    """Tell whether the server has deleted a stream's directory since a restore point was made.
+
+    The doctor leaves a marker file in the live directory, so a directory without it was deleted, even if it exists
+    again. A restore point that has been compared with the store keeps only the lost streams.
+    """
+    marker_file = f"{live_directory}/{witness_of(point)}"
+    return point.endswith(COMPARED_SUFFIX) or _is_absent(marker_file, files)
 
 
 def _is_absent(file: str, files: FileSystem) -> bool:

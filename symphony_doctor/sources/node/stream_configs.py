@@ -77,6 +77,11 @@ class _Template(Struct):
         return self.by_account[account]
 
 
+def _count_in_external_subjects(config: StreamConfig, account: str) -> int:
+    """Count how often an account's key occurs in the external subjects of a stream's mirror or sources."""
+    return sum(value.count(account) for path, value in config.settings if _EXTERNAL_SUBJECT.fullmatch(path))
+
+
 class StreamConfigReader:
     """A caching parser of stream configurations. For most streams of a large cluster, it only extracts the name."""
 
@@ -107,10 +112,8 @@ class StreamConfigReader:
             return template.for_account(account)
 
         config = self._parse_response(data, name)
-        mentions_in_subjects = sum(
-            value.count(account) for path, value in config.settings if _EXTERNAL_SUBJECT.fullmatch(path)
-        )
-        if mentions_in_subjects == mentions and len(self._templates) < _MAX_CACHED:
+        # a template replaces the account only in external subjects, so it must not occur anywhere else
+        if _count_in_external_subjects(config, account) == mentions and len(self._templates) < _MAX_CACHED:
             self._templates[text_around_account] = _Template(config, account)
         return config
 
