@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from itertools import islice
 
 from symphony_doctor.formats.nats.jwt import Jwt
-from symphony_doctor.formats.nats.known_errors import known_error
+from symphony_doctor.formats.nats.known_errors import KnownError, known_error
+from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.keys import system_account
 from symphony_doctor.model.lookup import items_of
@@ -29,7 +30,7 @@ from symphony_doctor.why.context import (
     unseen_note,
 )
 from symphony_doctor.why.inquiry import NO_USER
-from symphony_doctor.why.responses import clients_in
+from symphony_doctor.why.responses import AccountState, clients_in
 from symphony_doctor.why.users import refusal_reasons, rights_of
 
 
@@ -38,32 +39,43 @@ def account_link(context: RequestContext) -> Iterator[Note]:
 
     If the complaint names no account, yield only a hint to name one.
     """
-    account_key = context.complaint.account
-    cluster = context.cluster
-    if not account_key:
-        stream_accounts = [context.account_name(stream.account) for stream in context.complaint.streams(cluster)]
-        choices = f" with one of {first_few(stream_accounts, 3)}" if stream_accounts else ""
-        yield note_that_no(f"account was named; use --account{choices}")
+    if not context.complaint.account:
+        yield _no_account_note(context)
         return
 
     yield from context.link_notes("account")
     # AC009 reports a retired signing key, which fails the link only once the servers refuse it
     yield from context.finding_notes("AC009", only_errors=True)
-
-    stored_account = cluster.account(account_key)
-    is_unknown = stored_account is None and not context.live.in_effect(account_key)
-    # the absence of an account is proven only if other accounts could be read
-    is_proven_absent = is_unknown and cluster.accounts
     # for a user of --as, the login link reports an absent account
-    if is_proven_absent and context.live.user is None:
+    if _is_account_proven_absent(context) and context.live.user is None:
         yield _unknown_account(context)
-
-    expires_at = stored_account.token.expires_at if stored_account else None
-    if expires_at and expires_at <= cluster.observed_at:
-        # the check for expired JWTs
+    if _has_account_expired(context):
+        # ID006 reports expired JWTs
         yield from context.finding_notes("ID006", only_errors=True)
     yield from _account_on_nodes(context)
     yield from _judge_jetstream_access(context)
+
+
+def _no_account_note(context: RequestContext) -> Note:
+    """Return a hint to use --account, with the accounts that have the stream which the complaint names."""
+    stream_accounts = [context.account_name(stream.account) for stream in context.complaint.streams(context.cluster)]
+    choices = f" with one of {first_few(stream_accounts, 3)}" if stream_accounts else ""
+    return note_that_no(f"account was named; use --account{choices}")
+
+
+def _is_account_proven_absent(context: RequestContext) -> bool:
+    """Tell whether the request's account is neither stored nor loaded, although other accounts could be read."""
+    account_key = context.complaint.account
+    is_unknown = context.cluster.account(account_key) is None and not context.live.in_effect(account_key)
+    return is_unknown and bool(context.cluster.accounts)
+
+
+def _has_account_expired(context: RequestContext) -> bool:
+    """Tell whether the stored JWT of the request's account has expired."""
+    account = context.cluster.account(context.complaint.account)
+    if account is None or not account.token.expires_at:
+        return False
+    return account.token.expires_at <= context.cluster.observed_at
 
 
 def _unknown_account(context: RequestContext) -> Note:
@@ -78,29 +90,37 @@ def _unknown_account(context: RequestContext) -> Note:
 
 
 def _account_on_nodes(context: RequestContext) -> Iterator[Note]:
-    """Yield a note for each running node: the account has expired there, is known there, or was not seen there.
-
-    A node knows the account if its server has loaded the account, if it stores the account's JWT, or if it has
-    accepted the doctor's login to the account.
-    """
-    account_key = context.complaint.account
+    """Yield a note for each running node: the account has expired there, is known there, or was not seen there."""
     name = context.account_name()
-    loaded_state_by_node = context.live.in_effect(account_key)
+    loaded_state_by_node = context.live.in_effect(context.complaint.account)
     for node in context.cluster.nodes:
         if node.is_down:
             continue
         state = loaded_state_by_node.get(node.name)
-        has_logged_in = context.live.logins.get(node.name, NOT_TRIED).is_passed
-        if state and state.expired:
-            yield fault_note(f"Account {name} has expired or was deleted", "Reissue and push its JWT", node=node.name)
-        elif state and state.jetstream_enabled:
-            yield Note(f"{name} is known, with JetStream", node.name)
-        elif state or account_key in items_of(node.accounts) or has_logged_in:
-            yield Note(f"{name} is known", node.name)
-        elif isinstance(node.accounts, Missing):
-            yield unseen_note(node.accounts, node.name)
-        else:
-            yield unseen_note(f"JWT of {name}", node.name)
+        yield _loaded_account_note(name, state, node.name) if state else _unloaded_account_note(context, node)
+
+
+def _loaded_account_note(name: str, state: AccountState, node: str) -> Note:
+    """Return a note on an account that the server of a node has loaded, from the ``state`` that it reports."""
+    if state.expired:
+        return fault_note(f"Account {name} has expired or was deleted", "Reissue and push its JWT", node=node)
+    if state.jetstream_enabled:
+        return Note(f"{name} is known, with JetStream", node)
+    return Note(f"{name} is known", node)
+
+
+def _unloaded_account_note(context: RequestContext, node: Node) -> Note:
+    """Return a note on the request's account for a node whose server does not report it as loaded.
+
+    The node still knows the account if it stores the account's JWT, or has accepted the doctor's login to it.
+    """
+    name = context.account_name()
+    has_logged_in = context.live.logins.get(node.name, NOT_TRIED).is_passed
+    if context.complaint.account in items_of(node.accounts) or has_logged_in:
+        return Note(f"{name} is known", node.name)
+    if isinstance(node.accounts, Missing):
+        return unseen_note(node.accounts, node.name)
+    return unseen_note(f"JWT of {name}", node.name)
 
 
 def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
@@ -111,9 +131,7 @@ def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
     complaint = context.complaint
     cluster = context.cluster
     stored_account = cluster.account(complaint.account)
-    # AC004 reports an account without JetStream; errors such as "JetStream not enabled" list that check
-    uses_jetstream = complaint.stream or complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
-    if not uses_jetstream:
+    if not _uses_jetstream(context):
         if context.error.first_link == "stream":
             yield from account_storage.judge_storage(context)
         return
@@ -122,7 +140,7 @@ def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
         title = f"{context.account_name()} is the system account, which has no JetStream"
         yield fault_note(title, "Use a user of another account")
     elif stored_account and stored_account.token.grants_jetstream is False:
-        yield from context.finding_notes("AC004")
+        yield from context.finding_notes("AC004")  # the check for an account without JetStream
         fix = "Set storage limits in its JWT (`nsc edit account --js-disk-storage`), and push it"
         detail = "It has neither limits.disk_storage nor limits.mem_storage."
         yield fault_note(f"The JWT of account {context.account_name()} does not allow JetStream", fix, detail)
@@ -133,6 +151,15 @@ def _judge_jetstream_access(context: RequestContext) -> Iterator[Note]:
         yield fault_note(f"JetStream is not enabled for account {context.account_name()}", fix, detail)
     else:
         yield from account_storage.judge_storage(context)
+
+
+def _uses_jetstream(context: RequestContext) -> bool:
+    """Tell whether the request names a stream or a JetStream subject, or has an error like "JetStream not enabled".
+
+    Such an error lists check AC004, which reports an account without JetStream.
+    """
+    complaint = context.complaint
+    return bool(complaint.stream) or complaint.subject.startswith("$JS.") or "AC004" in context.error.checks
 
 
 def login_link(context: RequestContext) -> Iterator[Note]:
@@ -181,29 +208,38 @@ def _judge_own_login(context: RequestContext, node: str, attempt: ProbeStep) -> 
     """
     user = context.live.user
     failure = attempt.failure
-    limit_error = None
-    if failure and is_limit_of_user(failure.detail):
-        limit_error = known_error(failure.detail)
-    is_permission_error = limit_error is not None and limit_error.links == ("permission",)
-
-    # a missing permission shows only after a successful login
-    if failure is None or failure.reason is Reason.NOT_ALLOWED or is_permission_error:
+    if failure is None or _is_missing_permission(failure):
         name = user.name if user else "a user of the account"
         yield Note(f"{name} can log in", node)
-    elif limit_error:
+    elif limit_error := _limit_error(failure):
         title = f"A login gets the error {failure.detail}"
         yield fault_note(title, limit_error.advice, f"Usual cause: {limit_error.cause}.", node)
     elif failure.reason is Reason.CREDENTIALS_REFUSED and user:
         yield from _explain_refused_credentials(context, user, node)
     elif attempt.is_fault and failure.reason is not Reason.TIMED_OUT:
-        # the checks for a server at its limit, different identities, an expired certificate, and a stalled server
-        yield from context.finding_notes("SV006", only_errors=True)
-        yield from context.finding_notes("ID001", "ID004", "ID007")
-        yield from context.finding_notes("SV003", only_errors=True)
-        yield from context.finding_notes("SV009")
+        yield from _findings_that_prevent_logins(context)
         yield fault_note(f"A login fails: {failure.why}", "Check the log of this node", node=node)
     else:
         yield unseen_note(failure, node)
+
+
+def _limit_error(failure: Missing) -> KnownError | None:
+    """Return the known error behind a failed login, if it is about a limit of the user or the account."""
+    return known_error(failure.detail) if is_limit_of_user(failure.detail) else None
+
+
+def _is_missing_permission(failure: Missing) -> bool:
+    """Tell whether an attempt failed for lack of a permission, which a server checks only after a successful login."""
+    limit_error = _limit_error(failure)
+    return failure.reason is Reason.NOT_ALLOWED or (limit_error is not None and limit_error.links == ("permission",))
+
+
+def _findings_that_prevent_logins(context: RequestContext) -> Iterator[Note]:
+    """Yield the findings of a server at its limit, different identities, an expired certificate or a stalled server."""
+    yield from context.finding_notes("SV006", only_errors=True)
+    yield from context.finding_notes("ID001", "ID004", "ID007")
+    yield from context.finding_notes("SV003", only_errors=True)
+    yield from context.finding_notes("SV009")
 
 
 def _explain_refused_credentials(context: RequestContext, user: Jwt, node: str) -> Iterator[Note]:
@@ -244,13 +280,14 @@ def _refused_user_note(context: RequestContext, user: Jwt, node: str, detail: st
 
 
 def client_link(context: RequestContext) -> Iterator[Note]:
-    """Yield the findings about clients, the account's recently disconnected clients, and its connected ones.
-
-    A disconnection is a possible cause if the doctor has advice for its reason. That no client is connected is
-    stated only if every server has listed its clients.
-    """
-    live = context.live
+    """Yield the findings about clients, the account's recently disconnected clients, and its connected ones."""
     yield from context.link_notes("client")
+    yield from _disconnection_notes(context)
+    yield from _connection_notes(context)
+
+
+def _disconnection_notes(context: RequestContext) -> Iterator[Note]:
+    """Yield a note for each recently disconnected client: a possible cause if the doctor has advice for the reason."""
     for node, peer, _ in recently_disconnected(context):
         title = f"{node} has disconnected {peer.label}: {peer.reason}"
         error = known_error(peer.reason)
@@ -258,6 +295,14 @@ def client_link(context: RequestContext) -> Iterator[Note]:
             yield possible_cause(title, error.advice, f"{error.cause}.")
         else:
             yield Note(title)
+
+
+def _connection_notes(context: RequestContext) -> Iterator[Note]:
+    """Yield which lists of clients are missing, and then which clients of the account are connected.
+
+    That no client is connected is stated only if every server has listed its clients.
+    """
+    live = context.live
     # ``live.clients`` has the response of each node; it is empty if the servers were not asked
     if live.clients:
         yield from gap_notes(live.clients.items())

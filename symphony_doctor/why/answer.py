@@ -238,14 +238,12 @@ def _complete_links(context: RequestContext, notes_by_link: dict[str, list[Note]
 def _judge_links(context: RequestContext, restrictions: Restrictions) -> dict[str, list[Note]]:
     """Return by link name the notes of the links that can cause the user's error.
 
-    To each link's own notes, add those from the checks that errors.toml lists for the error, from the settings, from a
-    full stream, and from other findings that can affect the request. The first note that fails becomes the answer, so
-    the order of the notes matters.
+    Each link first judges itself, and then gets notes from other sources. The first note that fails becomes the answer,
+    so the order of the notes matters: a full stream and restricting settings go to the front.
     """
     error = context.error
     notes_by_link = {name: list(judge(context)) for name, judge in LINKS.items() if error.concerns(name)}
-
-    for code in error.checks:
+    for code in error.checks:  # the checks that can explain this error, according to errors.toml
         is_sure = code not in error.only_possible
         findings = context.finding_notes(code, is_sure=is_sure, only_errors=code in error.only_errors)
         notes_by_link[error.first_link] += findings
@@ -253,21 +251,30 @@ def _judge_links(context: RequestContext, restrictions: Restrictions) -> dict[st
     # each setting is inserted at the front, so the most certain one must be inserted last
     for name, setting_note in reversed(restrictions.causes):
         notes_by_link[name] = _with_setting_first(notes_by_link.get(name, []), setting_note)
-
     if "stream" in notes_by_link:
         notes_by_link["stream"] = [*full_stream(context), *notes_by_link["stream"]]
 
+    _add_other_findings(context, notes_by_link)
+    _add_listings_of_settings(context, restrictions, notes_by_link)
+    return notes_by_link
+
+
+def _add_other_findings(context: RequestContext, notes_by_link: dict[str, list[Note]]) -> None:
+    """Append each finding that can affect the request to the notes of its link, unless the link has it already."""
     for name, note in findings_on_path(context):
         notes = notes_by_link.setdefault(name, [])
         is_duplicate = any(other.cause is note.cause for other in notes)
         if not is_duplicate:
             notes.append(note)
 
-    # a listing shows the settings of a user, an account or a stream without blaming any of them
+
+def _add_listings_of_settings(
+    context: RequestContext, restrictions: Restrictions, notes_by_link: dict[str, list[Note]]
+) -> None:
+    """Append to each relevant link a note that shows the settings of its user, account or stream, and blames none."""
     for name, listing in restrictions.listings:
-        if error.concerns(name) or name in notes_by_link:
+        if context.error.concerns(name) or name in notes_by_link:
             notes_by_link.setdefault(name, []).append(listing)
-    return notes_by_link
 
 
 def _with_setting_first(notes: list[Note], setting_note: Note) -> list[Note]:
@@ -285,10 +292,10 @@ def _has_action(note: Note) -> bool:
 
 
 def _links_passed_by_doctor(context: RequestContext) -> set[str]:
-    """Return the names of the links that the doctor has passed when it repeated the client's own operation.
+    """Return the names of the links that are proven to work, because the doctor has repeated the client's operation.
 
-    Most links count only if the doctor had the client's credentials (``--as``). The doctor repeats only logins and
-    reads, so a read counts only if the complaint cannot be about any other operation.
+    Most links count only if the doctor had the client's own credentials (``--as``). The doctor never repeats a
+    write, so a successful read proves something only if the complaint is about a read.
     """
     live = context.live
     # these two links are judged by real gets, with any login
@@ -300,7 +307,7 @@ def _links_passed_by_doctor(context: RequestContext) -> set[str]:
     has_responses = bool(live.reads) and all(read.has_succeeded or read.is_not_found for read in live.reads)
     if has_responses and context.operations == {Operation.GET}:
         links.add("permission")
-        # an earlier error shows that the same read does not always pass
+        # If the user has quoted an error, the read has failed before, so one success does not clear these links.
         if live.reads[-1].has_succeeded and not context.complaint.error:
             links |= {"account", "import", "subscriber", "stream", "read", "servers"}
     return links
@@ -352,21 +359,31 @@ def _rank(note: Note) -> int:
 def _ranked_causes(notes: list[Note], restrictions: Restrictions) -> list[Note]:
     """Return the notes that name a cause, the most important first, and each title only once.
 
-    The first note that fails its link comes first. Errors follow, then settings, then other warnings. If a link has
-    failed, only the findings of checks are listed after it, and the causes that `why` infers itself are dropped.
+    Errors come first, then settings, then other warnings. But if a note has failed its link, the first such note is
+    the answer. Only the findings of checks then follow it, and the causes that `why` merely infers are dropped.
     """
     causes = [note for _, note in restrictions.causes]
     causes += [note for note in notes if note.cause and not note.is_setting]
     causes.sort(key=_cause_order)
+    first_failure = _first_failure(notes)
+    if first_failure is None:
+        return _unique_by_title(causes)
+    return _unique_by_title([first_failure, *filter(_is_finding_of_check, causes)])
 
-    failures = [note for note in notes if note.cause and note.state is LinkState.FAILED]
-    if failures:
-        # only the finding of a check has a code
-        check_findings = [note for note in causes if note.cause and note.cause.code]
-        causes = [failures[0], *check_findings]
 
+def _first_failure(notes: list[Note]) -> Note | None:
+    """Return the first note that fails its link and names a cause."""
+    return next((note for note in notes if note.cause and note.state is LinkState.FAILED), None)
+
+
+def _is_finding_of_check(note: Note) -> bool:
+    """Tell whether a note's cause comes from a check. A cause that `why` infers itself has no check code."""
+    return note.cause is not None and bool(note.cause.code)
+
+
+def _unique_by_title(notes: list[Note]) -> list[Note]:
     first_by_title: dict[str, Note] = {}
-    for note in causes:
+    for note in notes:
         first_by_title.setdefault(note.text, note)
     return list(first_by_title.values())
 
@@ -381,11 +398,11 @@ def _cause_order(note: Note) -> tuple[bool, bool]:
 
 
 def _explaining_setting(first_cause: Note, restrictions: Restrictions) -> str:
-    """Return a sentence on the settings that can explain the first cause of the answer, which may be only a symptom.
+    """Return a sentence on the settings that may lie behind the first cause of the answer; empty if there are none.
 
-    A setting that is a certain cause is stated as a fact. Otherwise up to two are named as possible reasons, except
-    for the certain failure of a node or a route. The result is empty without such a setting, or if the first cause is
-    itself a setting.
+    A setting that certainly fails the request is stated as a fact. Otherwise up to two are named as possible
+    reasons. Nothing is said if the first cause is itself a setting, or is a certain fault outside the request, such
+    as a node that is down, which these settings cannot explain.
     """
     if first_cause.is_setting or first_cause.cause is None:
         return ""

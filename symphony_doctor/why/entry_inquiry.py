@@ -12,7 +12,16 @@ from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.subjects import covers
 from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.entry_names import is_valid_key, name_in, subject_of
-from symphony_doctor.why.stored import BucketEntry, DirectRead, Operation, OriginEntry, Revision, StreamInfo, Upstream
+from symphony_doctor.why.stored import (
+    BucketEntry,
+    DirectRead,
+    Operation,
+    OriginEntry,
+    Revision,
+    StreamInfo,
+    Transform,
+    Upstream,
+)
 from symphony_doctor.why.stream_reader import StreamReader
 
 OpenReader = Callable[[str, str], Awaitable[StreamReader | Missing]]
@@ -175,19 +184,26 @@ async def _read_details(reader: StreamReader, entry: BucketEntry, info: StreamIn
     if last is None and entry.revisions:
         return  # it is listed, but unreadable
     if last is None:
-        subjects = await reader.subjects(info)
-        if isinstance(subjects, Missing):
-            entry.other_names = subjects
-        else:
-            entry.other_names = Seen([name_in(subject) for subject in subjects.value], subjects.where)
+        entry.other_names = await _read_entry_names(reader, info)
         return
     if entry.revisions > 1:
         entry.earlier = await _earlier_revisions(reader, last)
-    if last.description is not None and last.description.link_bucket:
-        store = reader.of_stream(f"OBJ_{last.description.link_bucket}")
-        entry.has_link_target = await _has_object(store, last.description.link_name)
-    elif last.description is not None:
-        entry.stored_chunks = await _count_chunks(reader, last, last.description.chunk_subject)
+    description = last.description
+    if description is None:
+        return  # only an object has a description
+    if description.link_bucket:
+        store = reader.of_stream(f"OBJ_{description.link_bucket}")
+        entry.has_link_target = await _has_object(store, description.link_name)
+    else:
+        entry.stored_chunks = await _count_chunks(reader, last, description.chunk_subject)
+
+
+async def _read_entry_names(reader: StreamReader, info: StreamInfo) -> Evidence[list[str]]:
+    """Read the names of the keys or objects in a bucket."""
+    subjects = await reader.subjects(info)
+    if isinstance(subjects, Missing):
+        return subjects
+    return Seen([name_in(subject) for subject in subjects.value], subjects.where)
 
 
 async def _earlier_revisions(reader: StreamReader, last: Revision) -> list[Revision]:
@@ -254,10 +270,10 @@ async def _read_replicas(reader: StreamReader, entry: BucketEntry, subject: str,
 async def _repeat_direct_reads(
     reader: StreamReader, entry: BucketEntry, subject: str, info: StreamInfo
 ) -> Evidence[list[DirectRead]]:
-    """Wait for a healthy replica to catch up, then repeat the direct gets of a key and return their results.
+    """Give the replicas time to catch up, then repeat the direct gets of a key and return their results.
 
-    The leader is asked again afterwards. If a client has changed the key meanwhile, only the results that are older
-    than the revision in ``entry`` prove a fault. Then return only those, or without any that nothing was compared.
+    The results are to be compared with the leader's revision in ``entry``. So the leader is asked again afterwards:
+    if a client has changed the key meanwhile, only results that are older than that revision are returned.
     """
     expected_last = entry.last.get()
     await asyncio.sleep(_REPLICATION_SECONDS)
@@ -271,7 +287,14 @@ async def _repeat_direct_reads(
         return current_last
     if isinstance(reads, Missing) or current_last.value == expected_last:
         return reads
+    return _reads_older_than(expected_last, reads)
 
+
+def _reads_older_than(expected_last: Revision | None, reads: Seen[list[DirectRead]]) -> Evidence[list[DirectRead]]:
+    """Return the reads that prove a stale replica although clients keep changing the key, or else why none do.
+
+    If the leader had revision 7 before the reads, a read of 8 may just be a new write. A read of 6 is stale anyway.
+    """
     expected_sequence = expected_last.sequence if expected_last else 0
     stale_reads = [read for read in reads.value if 0 < read.sequence < expected_sequence]
     if stale_reads:
@@ -282,25 +305,30 @@ async def _repeat_direct_reads(
 async def _direct_reads(
     reader: StreamReader, subject: str, info: StreamInfo, last: Revision | None
 ) -> Evidence[list[DirectRead]]:
-    """Send direct gets until each online replica has responded, up to a limit of requests and bytes.
+    """Send direct gets of a subject until each online replica has responded, or a limit is reached.
 
-    A random replica responds to each. ``last`` is the leader's revision, whose size estimates that of a reply. After a
-    failure, the earlier results are returned as incomplete.
+    A random replica responds to each get, so several rounds may be needed. ``last`` is the leader's revision. If a
+    get fails, the results so far are returned, marked as incomplete.
     """
     followers = {replica.name for replica in info.cluster.replicas if not replica.offline}
     unreached_servers = {info.cluster.leader, *followers}
-    payload_bytes = last.size if last else 0
-    max_reads = min(_READS_PER_REPLICA * len(unreached_servers), _MAX_BYTES // max(1, payload_bytes))
+    max_reads = _max_direct_reads(len(unreached_servers), last)
     reads: list[DirectRead] = []
-    while unreached_servers and len(reads) < max(1, max_reads):
+    while unreached_servers and len(reads) < max_reads:
         read = await reader.read_directly(subject)
         if isinstance(read, Missing):
             return Seen(reads, "direct gets", lacking=read) if reads else read
         reads.append(read.value)
-        # a reply from another stream came from a mirror; one without a message names no stream
+        # A mirror can respond too, which does not count as reaching a replica. A "not found" reply names no stream.
         if read.value.stream in {"", reader.stream}:
             unreached_servers.discard(read.value.server)
     return Seen(reads, "direct gets")
+
+
+def _max_direct_reads(replica_count: int, last: Revision | None) -> int:
+    """Return how many direct gets to send at most: fewer if the revision ``last`` is large, but at least one."""
+    bytes_per_reply = max(1, last.size) if last else 1
+    return max(1, min(_READS_PER_REPLICA * replica_count, _MAX_BYTES // bytes_per_reply))
 
 
 async def _read_origins(
@@ -313,28 +341,38 @@ async def _read_origins(
     """
     upstreams = [info.config.mirror] if info.config.mirror else list(info.config.sources or ())
     for upstream in upstreams[:_MAX_ORIGINS]:
-        external_api = upstream.external.get("api", "") if upstream.external else ""
-        candidates = origins_of(upstream.name, external_api, account, cluster)
-        # streams of several accounts can have the origin's name
-        origin = candidates[0] if len(candidates) == 1 else None
+        origin = _only_origin(upstream, account, cluster)
         origin_account = origin.account if origin is not None else ""
-        origin_subject = _subject_in_origin(upstream, subject)
-
-        last: Evidence[Revision | None]
-        if not origin_subject:
-            last = Missing.of(Reason.NOT_READ, "a filter or transform", "may exclude or rename it")
-        elif origin is None or not origin_account:
-            last = Missing.of(Reason.UNKNOWN, detail="its account")
-        elif not origin.by_leader:
-            last = Missing.of(Reason.UNKNOWN, detail="its leader")
-        else:
-            reader = await open_reader(origin_account, upstream.name)
-            last = reader if isinstance(reader, Missing) else await _read_last(reader, origin_subject)
+        last = await _read_last_in_origin(origin, _subject_in_origin(upstream, subject), open_reader)
         entry.origins.append(OriginEntry(origin_account, upstream.name, last))
 
     if len(upstreams) > _MAX_ORIGINS:
         not_read = Missing.of(Reason.NOT_READ, f"only {_MAX_ORIGINS} sources", "are read")
         entry.origins.append(OriginEntry("", upstreams[_MAX_ORIGINS].name, not_read))
+
+
+def _only_origin(upstream: Upstream, account: str, cluster: Cluster) -> Stream | None:
+    """Return the stream that a mirror or source in ``account`` copies; ``None`` if no stream or several could be it."""
+    external_api = upstream.external.get("api", "") if upstream.external else ""
+    candidates = origins_of(upstream.name, external_api, account, cluster)
+    return candidates[0] if len(candidates) == 1 else None
+
+
+async def _read_last_in_origin(
+    origin: Stream | None, subject: str, open_reader: OpenReader
+) -> Evidence[Revision | None]:
+    """Read the last revision of a key in the stream that a bucket copies, or return why that is impossible.
+
+    ``subject`` is the key's subject there, and is empty if unknown. ``origin`` is ``None`` if it was not identified.
+    """
+    if not subject:
+        return Missing.of(Reason.NOT_READ, "a filter or transform", "may exclude or rename it")
+    if origin is None or not origin.account:
+        return Missing.of(Reason.UNKNOWN, detail="its account")
+    if not origin.by_leader:
+        return Missing.of(Reason.UNKNOWN, detail="its leader")
+    reader = await open_reader(origin.account, origin.name)
+    return reader if isinstance(reader, Missing) else await _read_last(reader, subject)
 
 
 def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stream]:
@@ -349,29 +387,45 @@ def origins_of(name: str, api: str, account: str, cluster: Cluster) -> list[Stre
         return [stream for stream in streams_with_name if stream.account == account]
     if api.startswith("$JS."):
         return []  # another JetStream domain
+    exporters = _exporters_to(account, cluster)
+    return [stream for stream in streams_with_name if stream.account in exporters]
+
+
+def _exporters_to(account: str, cluster: Cluster) -> set[str]:
+    """Return the other accounts from which an account imports; none if its imports are unknown."""
     importer = cluster.account(account)
     if importer is None or importer.token.imports is None:
-        return []
-    exporters = {exporter for exporter, _ in importer.token.imports}
-    return [stream for stream in streams_with_name if stream.account in exporters and stream.account != account]
+        return set()
+    return {exporter for exporter, _ in importer.token.imports} - {account}
 
 
 def _subject_in_origin(upstream: Upstream, subject: str) -> str:
     """Return the subject in the origin that a mirror or a source stores as ``subject``; empty if none is known.
 
     ``upstream`` is the configuration of the mirror or the source. Its filter can exclude the subject, and its
-    transforms can rename it. Only transforms that keep the subject or replace its prefix are reversed, and the first
-    that fits counts.
+    transforms can rename it. The first transform that could have produced the subject counts.
     """
     if not upstream.subject_transforms:
         return subject if covers(upstream.filter_subject or ">", subject) else ""
     for transform in upstream.subject_transforms:
-        source = transform.src or ">"
-        keeps_subject = transform.dest in {"", source}
-        if keeps_subject and covers(source, subject):
-            return subject
-        is_prefix_change = source.endswith(">") and transform.dest.endswith(">") and "*" not in source
-        new_prefix = transform.dest.removesuffix(">")
-        if is_prefix_change and subject.startswith(new_prefix):
-            return source.removesuffix(">") + subject.removeprefix(new_prefix)
+        original_subject = _reverse_transform(transform, subject)
+        if original_subject is not None:
+            return original_subject
     return ""
+
+
+def _reverse_transform(transform: Transform, subject: str) -> str | None:
+    """Return the subject that a transform turns into ``subject``; ``None`` if there is none, or it is too complex.
+
+    Two kinds are reversed: a transform that keeps the subject, and one that replaces its prefix. For example, if it
+    maps ``$KV.a.>`` to ``$KV.b.>``, then ``$KV.b.key`` was ``$KV.a.key``.
+    """
+    source = transform.src or ">"
+    keeps_subject = transform.dest in {"", source}
+    if keeps_subject and covers(source, subject):
+        return subject
+    is_prefix_change = source.endswith(">") and transform.dest.endswith(">") and "*" not in source
+    new_prefix = transform.dest.removesuffix(">")
+    if is_prefix_change and subject.startswith(new_prefix):
+        return source.removesuffix(">") + subject.removeprefix(new_prefix)
+    return None

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from symphony_doctor.model.cluster import Node
 from symphony_doctor.model.evidence import Missing, Reason, Seen
 from symphony_doctor.model.jetstream import StreamListing
 from symphony_doctor.model.lookup import items_of, meta_view
@@ -54,9 +57,18 @@ def gaps_in_streams(context: RequestContext) -> list[Note]:
         if listing is not None and isinstance(listing.streams, Missing):
             return [unseen_note(listing.streams)]
         return node_gaps
+    return _gaps_despite_reports(nodes)
+
+
+def _gaps_despite_reports(nodes: Sequence[Node]) -> list[Note]:
+    """Return why streams may be unseen although every node has reported its JetStream state.
+
+    A server with JetStream disabled lists no streams. And if the meta group has more peers than there are nodes, a
+    stream with one replica can be on a peer that is gone.
+    """
     disabled = Missing.of(Reason.NOT_READ, "its server", "lists no streams without JetStream")
     notes = [unseen_note(disabled, node.name) for node in nodes if not node.jetstream.get().enabled]
-    # a stream with one replica can be on a peer that is gone
+
     meta_group_views = filter(None, map(meta_view, nodes))
     if any(view.size > len(nodes) for view in meta_group_views):
         notes.append(unseen_note("response from a further peer of the meta group"))

@@ -56,30 +56,41 @@ def full_stream(context: RequestContext) -> Iterator[Note]:
     has reported the stream's state, or if a full stream cannot explain the complaint.
     """
     state = retention.led_state(context.stream)
-    is_full_stream_error = context.error.is_of_full_stream
-    is_read = bool(context.complaint.consumer) or context.complaint.subject.startswith("$JS.")
-    # a full stream explains neither a failed read nor a refusal by another rule of the server
-    is_unrelated = (is_read or kinds_that_cause(context.complaint.error)) and not is_full_stream_error
-    if state is None or is_unrelated:
+    if state is None or not _can_full_stream_explain(context):
         return
-
     if limit_name := reached_limit(state, context.error):
-        if _has_given_up(context):
-            # the check for messages that no consumer will deliver
-            yield from context.finding_notes("CO005")
-        filling = filling_of(context, state, limit_name)
-        is_sure = is_full_stream_error or not context.complaint.is_read
-        fix = f"{filling.fix}. Otherwise raise {limit_name}"
-        note = fault_note(_full_stream_title(state, limit_name), fix, filling.detail, is_sure=is_sure)
-        # the check JS009 reports the same limit, but this note frees room, so it is shown first
-        yield ahead_of(context.finding_notes("JS009"), note)
+        yield from _stream_limit_notes(context, state, limit_name)
     elif limit_of_subjects(state):
         # ``lacking`` is the reason to show if the contents were not requested
         contents = context.live.contents or context.live.lacking
         if isinstance(contents, Missing):
             yield unseen_note(contents)
         else:
-            yield from _full_subjects(state, contents, is_refused=is_full_stream_error)
+            yield from _full_subjects(state, contents, is_refused=context.error.is_of_full_stream)
+
+
+def _can_full_stream_explain(context: RequestContext) -> bool:
+    """Tell whether a full stream can explain the complaint.
+
+    It can if the error says so. Otherwise it explains neither a failed read, nor an error that another setting causes.
+    """
+    if context.error.is_of_full_stream:
+        return True
+    is_read = bool(context.complaint.consumer) or context.complaint.subject.startswith("$JS.")
+    return not is_read and not kinds_that_cause(context.complaint.error)
+
+
+def _stream_limit_notes(context: RequestContext, state: StreamState, limit_name: str) -> Iterator[Note]:
+    """Yield that a stream has reached its limit, max_bytes or max_msgs, with what fills it and how to free room."""
+    if _has_given_up(context):
+        # CO005 reports messages that no consumer will deliver
+        yield from context.finding_notes("CO005")
+    filling = filling_of(context, state, limit_name)
+    is_sure = context.error.is_of_full_stream or not context.complaint.is_read
+    fix = f"{filling.fix}. Otherwise raise {limit_name}"
+    note = fault_note(_full_stream_title(state, limit_name), fix, filling.detail, is_sure=is_sure)
+    # Check JS009 reports the same limit. This note also says how to free room, so it is shown first.
+    yield ahead_of(context.finding_notes("JS009"), note)
 
 
 def ahead_of(findings: Iterable[Note], note: Note) -> Note:
@@ -143,23 +154,29 @@ def filling_of(context: RequestContext, state: StreamState, limit: str) -> Filli
     object store, key-value bucket) is preferred to the general one. If the contents were not read, the reason is
     appended.
     """
-    name = state.config.name
     contents = context.live.contents or context.live.lacking
-    filling = None
-    if retention.removes_acknowledged(state.config):
-        filling = _queue_filling(context, state, contents)
-    elif name.startswith("OBJ_") and isinstance(contents, Contents):
-        filling = _object_store_filling(state, contents)
-    elif name.startswith("KV_") and isinstance(contents, Contents):
-        filling = _bucket_filling(state, contents, limit)
-    if filling is None:
-        filling = _general_filling(context, state, contents)
+    filling = _filling_by_kind(context, state, contents, limit) or _general_filling(context, state, contents)
     if isinstance(contents, Contents):
         return filling
     reason = "that needs --as and running servers"
     if isinstance(context.live.contents, Missing):
         reason = context.live.contents.why
     return Filling(f"{filling.detail} Its subjects were not seen: {reason}.", filling.fix)
+
+
+def _filling_by_kind(
+    context: RequestContext, state: StreamState, contents: Contents | Missing, limit: str
+) -> Filling | None:
+    """Explain a full queue, object store or key-value bucket; ``None`` for another stream, or if nothing fits."""
+    if retention.removes_acknowledged(state.config):
+        return _queue_filling(context, state, contents)
+    if not isinstance(contents, Contents):
+        return None
+    if state.config.name.startswith("OBJ_"):
+        return _object_store_filling(state, contents)
+    if state.config.name.startswith("KV_"):
+        return _bucket_filling(state, contents, limit)
+    return None
 
 
 def _subject_counts(contents: Contents | Missing) -> dict[str, int]:
@@ -239,8 +256,8 @@ def _general_filling(context: RequestContext, state: StreamState, contents: Cont
 def _queue_filling(context: RequestContext, state: StreamState, contents: Contents | Missing) -> Filling | None:
     """Explain why a work queue or an interest stream is full, although it removes acknowledged messages.
 
-    The first of these counts: it has no consumer; more messages match no consumer's filter than wait for the slowest
-    consumer; a notable share waits for that consumer. The first two need the complete list of consumers. Return
+    Either it has no consumer, or its messages match no consumer's filter, or they wait for a slow consumer. Of the last
+    two, the one with more messages is named. The first two can be proven only if all consumers are known. Return
     ``None`` if no explanation fits.
     """
     evidence = consumers_of(context)
@@ -251,9 +268,7 @@ def _queue_filling(context: RequestContext, state: StreamState, contents: Conten
         return Filling(detail, "Create a consumer and start its client: it then gets these messages")
 
     age_sentence = _oldest_sentence(context, state)
-    # only the leader of a consumer reports true counts
-    counted_consumers = [consumer for consumer in consumers if not consumer.is_of_follower]
-    slowest = max(counted_consumers, key=_backlog_of, default=None)
+    slowest = _slowest_consumer(consumers)
     backlog = _backlog_of(slowest) if slowest else 0
     unselected_by_subject = _unselected_subjects(consumers, _subject_counts(contents)) if are_all_known else {}
     unselected_count = sum(unselected_by_subject.values())
@@ -261,14 +276,26 @@ def _queue_filling(context: RequestContext, state: StreamState, contents: Conten
         subjects = _most_frequent(unselected_by_subject)
         detail = f"No consumer selects {unselected_count:,} of its messages: {subjects}. {age_sentence}"
         return Filling(detail, "Add a consumer for these subjects, and correct the publisher if they are a mistake")
+    return _backlog_filling(slowest, state, age_sentence) if slowest else None
 
-    if slowest is None or backlog < _NOTABLE_SHARE * state.messages:
+
+def _slowest_consumer(consumers: Iterable[ConsumerState]) -> ConsumerState | None:
+    """Return the consumer with the largest backlog. Only the report of a consumer's leader has true counts."""
+    reported_by_leader = [consumer for consumer in consumers if not consumer.is_of_follower]
+    return max(reported_by_leader, key=_backlog_of, default=None)
+
+
+def _backlog_filling(consumer: ConsumerState, state: StreamState, age_sentence: str) -> Filling | None:
+    """Explain a full stream by the messages that a consumer has not acknowledged; ``None`` if their share is small."""
+    backlog = _backlog_of(consumer)
+    if backlog < _NOTABLE_SHARE * state.messages:
         return None
+    name = consumer.name
     detail = (
-        f"Consumer {slowest.name} has not acknowledged {backlog:,} of its messages: {slowest.num_pending:,} wait, "
-        f"{slowest.num_ack_pending:,} were delivered. {age_sentence}"
+        f"Consumer {name} has not acknowledged {backlog:,} of its messages: {consumer.num_pending:,} wait, "
+        f"{consumer.num_ack_pending:,} were delivered. {age_sentence}"
     )
-    action = f"Resume consumer {slowest.name}" if slowest.paused else f"Start or speed up the client of {slowest.name}"
+    action = f"Resume consumer {name}" if consumer.paused else f"Start or speed up the client of {name}"
     return Filling(detail, f"{action}: each acknowledgement makes room. Deleting the consumer can lose its messages")
 
 
@@ -293,35 +320,46 @@ def _unselected_subjects(consumers: tuple[ConsumerState, ...], counts: Mapping[s
 def _bucket_filling(state: StreamState, contents: Contents, limit: str) -> Filling | None:
     """Explain a full key-value bucket by its delete markers or its earlier revisions; ``None`` if both are few.
 
-    The share of the markers is estimated from the sampled messages. ``limit`` is the name of the limit that the
-    bucket has reached: ``max_bytes`` or ``max_msgs``.
+    ``limit`` is the name of the limit that the bucket has reached: ``max_bytes`` or ``max_msgs``.
     """
-    bucket = own_name(state.config.name)
+    return _delete_marker_filling(state, contents, limit) or _history_filling(state, contents)
+
+
+def _delete_marker_filling(state: StreamState, contents: Contents, limit: str) -> Filling | None:
+    """Explain a full bucket by the markers that deleted keys leave behind; ``None`` if their share is small.
+
+    That share is estimated from sampled messages. ``limit`` is ``max_bytes`` or ``max_msgs``, whichever is reached.
+    """
     samples = contents.samples
     markers = [sample for sample in samples if sample.operation is not Operation.WRITTEN]
-    # each key is one subject, so all further messages are earlier revisions
-    earlier_count = state.messages - contents.subject_count
     marker_share = len(markers) / max(1, len(samples))
-    if limit == "max_bytes" and markers and not earlier_count:
+    has_one_message_per_key = state.messages == contents.subject_count
+    if limit == "max_bytes" and markers and has_one_message_per_key:
         # convert the share of keys into a share of bytes: a marker is much smaller than a value
         marker_bytes = _RECORD_OVERHEAD_BYTES + _MARKER_HEADER_BYTES + len(markers[0].subject)
         marker_share *= marker_bytes * contents.subject_count / max(1, state.stored_bytes)
-    if marker_share >= _NOTABLE_SHARE:
-        kind = "keys" if isinstance(contents.subjects, Seen) else "messages"
-        detail = f"{len(markers)} of {len(samples)} sampled {kind} are delete markers, which stay in the bucket."
-        fix = (
-            f"Remove those older than 30 min with `{shell_line('nats', 'kv', 'compact', bucket)}`. "
-            "The earlier values of deleted keys go with them, and a mirror that is behind misses the deletions"
-        )
-        return Filling(detail, fix)
-    if earlier_count >= _NOTABLE_SHARE * state.messages:
-        history = retention.number(state.config, "max_msgs_per_subject") or "unlimited"
-        detail = (
-            f"{earlier_count:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
-        )
-        fix = "If clients do not read earlier revisions, lower the history. That deletes them permanently"
-        return Filling(f"{detail} {_subjects_sentence(contents)}", fix)
-    return None
+    if marker_share < _NOTABLE_SHARE:
+        return None
+    bucket = own_name(state.config.name)
+    kind = "keys" if isinstance(contents.subjects, Seen) else "messages"
+    detail = f"{len(markers)} of {len(samples)} sampled {kind} are delete markers, which stay in the bucket."
+    fix = (
+        f"Remove those older than 30 min with `{shell_line('nats', 'kv', 'compact', bucket)}`. "
+        "The earlier values of deleted keys go with them, and a mirror that is behind misses the deletions"
+    )
+    return Filling(detail, fix)
+
+
+def _history_filling(state: StreamState, contents: Contents) -> Filling | None:
+    """Explain a full bucket by the earlier revisions of its keys; ``None`` if their share is small."""
+    # each key is one subject, so all further messages are earlier revisions
+    earlier_count = state.messages - contents.subject_count
+    if earlier_count < _NOTABLE_SHARE * state.messages:
+        return None
+    history = retention.number(state.config, "max_msgs_per_subject") or "unlimited"
+    detail = f"{earlier_count:,} of its {state.messages:,} messages are earlier revisions; the history is {history}."
+    fix = "If clients do not read earlier revisions, lower the history. That deletes them permanently"
+    return Filling(f"{detail} {_subjects_sentence(contents)}", fix)
 
 
 def _object_store_filling(state: StreamState, contents: Contents) -> Filling | None:
@@ -331,10 +369,7 @@ def _object_store_filling(state: StreamState, contents: Contents) -> Filling | N
     otherwise the numbers of subjects give a lower bound. Return ``None`` if the subjects or the objects are unknown.
     """
     orphan_counts = contents.orphaned_chunks()
-    object_bytes = sum(sample.description.size for sample in contents.samples if sample.description)
-    has_many_orphans = orphan_counts.total() >= _NOTABLE_SHARE * state.messages
-    has_unexplained_bytes = state.stored_bytes - object_bytes >= _NOTABLE_SHARE * state.stored_bytes
-    if orphan_counts and (has_many_orphans or has_unexplained_bytes):
+    if orphan_counts and _are_orphans_notable(state, contents, orphan_counts.total()):
         return _orphan_filling(state, orphan_counts, contents.orphan_age)
 
     subjects = _subject_counts(contents)
@@ -346,6 +381,16 @@ def _object_store_filling(state: StreamState, contents: Contents) -> Filling | N
         detail = f"{len(deleted_objects):,} of its {state.messages:,} messages describe deleted objects."
         return Filling(detail, "Copy the objects to a new store: a deleted object keeps its description")
     return _largest_objects(contents) if subjects else None
+
+
+def _are_orphans_notable(state: StreamState, contents: Contents, orphan_count: int) -> bool:
+    """Tell whether orphaned chunks are a notable share of a store's messages, or of its bytes.
+
+    Their size is not known, so all bytes that the objects do not account for are attributed to them.
+    """
+    object_bytes = sum(sample.description.size for sample in contents.samples if sample.description)
+    unexplained_bytes = state.stored_bytes - object_bytes
+    return orphan_count >= _NOTABLE_SHARE * state.messages or unexplained_bytes >= _NOTABLE_SHARE * state.stored_bytes
 
 
 def _surplus_uploads_filling(subjects: Mapping[str, int]) -> Filling | None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Container, Iterator
+from typing import Final, NamedTuple
 
 from symphony_doctor.model import retention, timing
 from symphony_doctor.model.cluster import Node
@@ -34,20 +34,32 @@ def past_events(context: RequestContext) -> Iterator[Note]:
     start time is unknown gets a note too, because it may have restarted.
     """
     now = context.cluster.observed_at
-    ended_incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
-    last_incident = ended_incidents[-1] if ended_incidents else None
-    if last_incident is not None and now - last_incident.until < _RECENT_SECONDS:
-        yield _incident(last_incident, now)
-    if changes := recent_changes(context):
-        fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
-        detail = "Requests fail until clients have reconnected and leaders are elected."
-        yield possible_cause(join_names(changes), fix, detail)
-    if last_incident is not None and now - last_incident.until >= _RECENT_SECONDS:
-        yield _incident(last_incident, now)
+    incident = _last_ended_incident(context)
+    if incident is None:
+        yield from _recent_change_notes(context)
+    elif now - incident.until < _RECENT_SECONDS:
+        yield _incident(incident, now)
+        yield from _recent_change_notes(context)
+    else:
+        yield from _recent_change_notes(context)
+        yield _incident(incident, now)
 
     for node in context.cluster.nodes:
         if _started_at(node) is None:
             yield unchecked_note("the time of its start is unknown", node.name)
+
+
+def _last_ended_incident(context: RequestContext) -> Episode | None:
+    ended_incidents = [episode for episode in _episodes(context) if episode.is_incident and not episode.is_open]
+    return ended_incidents[-1] if ended_incidents else None
+
+
+def _recent_change_notes(context: RequestContext) -> Iterator[Note]:
+    """Yield one possible cause that names all recent restarts and elections, if there were any."""
+    if changes := recent_changes(context):
+        fix = f"Let the client retry. {doctor_command('restart')} moves the leaders away before it stops a node"
+        detail = "Requests fail until clients have reconnected and leaders are elected."
+        yield possible_cause(join_names(changes), fix, detail)
 
 
 def _episodes(context: RequestContext) -> tuple[Episode, ...]:
@@ -68,14 +80,7 @@ def recent_changes(context: RequestContext) -> list[str]:
     An example is ``node1 was restarted 3 min ago``. The first start of a node and the first election do not count.
     """
     now = context.cluster.observed_at
-    stream_creation_times = [stream.state.created_at for stream in context.cluster.streams if stream.state]
-    # a start before the oldest stream was created is taken as the first start, not as a restart
-    first_creation = min(filter(None, stream_creation_times), default=now)
-    time_by_change = {}
-    for node in context.cluster.nodes:
-        started_at = _started_at(node)
-        if started_at is not None and started_at > first_creation:
-            time_by_change[f"{node.name} was restarted"] = started_at
+    time_by_change = {f"{name} was restarted": started_at for name, started_at in _restart_times(context).items()}
 
     state = context.stream.state if context.stream else None
     if state and state.led_since > state.created_at + _FIRST_ELECTION_SECONDS:
@@ -87,6 +92,19 @@ def recent_changes(context: RequestContext) -> list[str]:
         if age_seconds < _RECENT_SECONDS:
             phrases.append(f"{change} {duration(age_seconds)} ago")
     return phrases
+
+
+def _restart_times(context: RequestContext) -> dict[str, float]:
+    """Return when each restarted node last started. A start before the oldest stream existed is not a restart."""
+    cluster = context.cluster
+    stream_creation_times = [stream.state.created_at for stream in cluster.streams if stream.state]
+    first_creation = min(filter(None, stream_creation_times), default=cluster.observed_at)
+    restart_times = {}
+    for node in cluster.nodes:
+        started_at = _started_at(node)
+        if started_at is not None and started_at > first_creation:
+            restart_times[node.name] = started_at
+    return restart_times
 
 
 def _started_at(node: Node) -> float | None:
@@ -107,22 +125,31 @@ def memory_loss(context: RequestContext, stream: Stream, state: StreamState) -> 
     if stream.config.is_file or is_refilled:
         return
     peers = {state.leader, *(replica.name for replica in state.replicas)}
+    started_at_by_node = _start_times_of_replicas(context, stream, peers)
+    if any(started_at < state.created_at for started_at in started_at_by_node.values()):
+        return  # a replica has run ever since the stream was created
+    if len(started_at_by_node) < len(peers):
+        yield unchecked_note(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
+    elif not _has_survived(state, last_start=max(started_at_by_node.values())):
+        yield from _loss_by_restarts(context, stream, state, started_at_by_node)
+
+
+def _start_times_of_replicas(context: RequestContext, stream: Stream, peers: Container[str]) -> dict[str, float]:
+    """Return the known start time of each node that is one of a stream's ``peers``, or that lists the stream."""
     started_at_by_node = {}
     for node in context.cluster.nodes:
         has_replica = node.peer_name in peers or node.name in stream.listed_by
         started_at = _started_at(node)
         if has_replica and started_at is not None:
             started_at_by_node[node.name] = started_at
-    if any(started_at < state.created_at for started_at in started_at_by_node.values()):
-        return  # a replica has run ever since the stream was created
-    if len(started_at_by_node) < len(peers):
-        yield unchecked_note(f"{stream.name} is in memory, and the restarts of its nodes are unknown")
-        return
+    return started_at_by_node
+
+
+def _has_survived(state: StreamState, *, last_start: float) -> bool:
+    """Tell whether a stream still has a message, or at least the record of one, from before its last node started."""
     # an empty stream still reports the time of its last message; 0 means unknown
     oldest_message_at = state.first_at if state.messages else state.last_at
-    if state.last_sequence and 0 < oldest_message_at < max(started_at_by_node.values()):
-        return  # a message, or at least its sequence, has survived
-    yield from _loss_by_restarts(context, stream, state, started_at_by_node)
+    return bool(state.last_sequence) and 0 < oldest_message_at < last_start
 
 
 def _loss_by_restarts(
@@ -130,25 +157,63 @@ def _loss_by_restarts(
 ) -> Iterator[Note]:
     """Yield a certain or possible loss for a stream in memory that has no message from before its nodes restarted.
 
-    The loss is certain if all its nodes were down at once, or if a consumer is ahead of the stream. It is possible if
-    the stream's sequence begins at 1, or if the restarts were close together. Otherwise nothing is yielded.
+    The loss is a certain cause only if it is proven, still matters, and the complaint is about reading. It still
+    matters if it is recent, or nothing was stored since. An older loss is a possible cause until max_age would have
+    removed the messages anyway.
+    """
+    proven_loss = _describe_proven_loss(context, stream, state, started_at_by_node)
+    loss = proven_loss or _describe_possible_loss(context, stream, state, started_at_by_node)
+    if loss is None:
+        return
+    fix = (
+        "Publish the lost messages again, and create the stream with file storage. "
+        f"Restart nodes with {doctor_command('restart')}, which waits for the replicas"
+    )
+    last_start = max(started_at_by_node.values())
+    is_recent = context.cluster.observed_at - last_start < _RECENT_SECONDS
+    is_still_empty = state.last_sequence == 0
+    if is_recent or is_still_empty:
+        yield fault_note(loss.title, fix, loss.detail, is_sure=proven_loss is not None and _is_about_reading(context))
+    elif _is_within_max_age(context, state, last_start):
+        yield fault_note(loss.title, fix, loss.detail, is_sure=False)
 
-    An old loss is reported only if nothing was stored since, or until max_age would have removed the messages anyway.
+
+class _LossDescription(NamedTuple):
+    title: str
+    detail: str
+
+
+def _describe_proven_loss(
+    context: RequestContext, stream: Stream, state: StreamState, started_at_by_node: dict[str, float]
+) -> _LossDescription | None:
+    """Describe how restarts emptied a stream in memory; ``None`` unless that is proven.
+
+    It is proven if all its nodes were down at once, or if a consumer has got further than the stream now reaches.
     """
     last_start = max(started_at_by_node.values())
     seconds_between_starts = last_start - min(started_at_by_node.values())
-    seconds_since_start = context.cluster.observed_at - last_start
     were_down_together = seconds_between_starts < timing.HEARTBEAT or _were_all_down(context, set(started_at_by_node))
-    is_loss_certain = were_down_together or _has_consumer_ahead(context, stream, state)
-
+    if not were_down_together and not _has_consumer_ahead(context, stream, state):
+        return None
     node_names = join_names(sorted(started_at_by_node))
-    age = duration(seconds_since_start)
-    title = f"Stream {stream.name} is in memory, and has no message from before {node_names} restarted"
-    if is_loss_certain:
-        together = " together" if were_down_together and len(started_at_by_node) > 1 else ""
-        title = f"Stream {stream.name} is in memory, and became empty when {node_names} restarted{together}"
-        detail = f"That was {age} ago. All messages from before are lost."
-    elif state.first_sequence <= 1:
+    together = " together" if were_down_together and len(started_at_by_node) > 1 else ""
+    age = duration(context.cluster.observed_at - last_start)
+    title = f"Stream {stream.name} is in memory, and became empty when {node_names} restarted{together}"
+    return _LossDescription(title, f"That was {age} ago. All messages from before are lost.")
+
+
+def _describe_possible_loss(
+    context: RequestContext, stream: Stream, state: StreamState, started_at_by_node: dict[str, float]
+) -> _LossDescription | None:
+    """Describe a sign that restarts may have emptied a stream in memory; ``None`` if there is no sign.
+
+    The signs are a sequence that begins at 1 after the restarts, and restarts so close together that a replica may not
+    have caught up in between.
+    """
+    last_start = max(started_at_by_node.values())
+    seconds_between_starts = last_start - min(started_at_by_node.values())
+    age = duration(context.cluster.observed_at - last_start)
+    if state.first_sequence <= 1:
         detail = f"That was {age} ago. Its sequence begins after that time, so any earlier messages are lost."
     elif seconds_between_starts < _HASTY_RESTART_SECONDS:
         detail = (
@@ -156,18 +221,15 @@ def _loss_by_restarts(
             "Unless each replica caught up before the next restart, the messages of that time are lost."
         )
     else:
-        return  # nothing suggests a loss
+        return None
+    node_names = join_names(sorted(started_at_by_node))
+    title = f"Stream {stream.name} is in memory, and has no message from before {node_names} restarted"
+    return _LossDescription(title, detail)
 
-    fix = (
-        "Publish the lost messages again, and create the stream with file storage. "
-        f"Restart nodes with {doctor_command('restart')}, which waits for the replicas"
-    )
-    is_recent_or_still_empty = not state.last_sequence or seconds_since_start < _RECENT_SECONDS
-    # a loss explains a failed read, such as the routine "key not found", but not a refused write
-    is_about_reading = not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
-    explains_complaint = is_loss_certain and is_about_reading and is_recent_or_still_empty
-    if is_recent_or_still_empty or _is_within_max_age(context, state, last_start):
-        yield fault_note(title, fix, detail, is_sure=explains_complaint)
+
+def _is_about_reading(context: RequestContext) -> bool:
+    """Tell whether the complaint can be about a failed read, such as "key not found", rather than a refused write."""
+    return not context.complaint.error or bool(context.complaint.consumer) or context.error.is_routine
 
 
 def _is_within_max_age(context: RequestContext, state: StreamState, lost_at: float) -> bool:

@@ -92,7 +92,16 @@ def _is_about_request(context: RequestContext, line: str, client_names: set[str]
     if concern.stream and complaint.stream:
         return concern.stream == complaint.stream
     if concern.stream:
+        # The request names no stream. A stream of its account still matters, unless the request is about one subject.
         return bool(concern.account) and not complaint.subject
-    names_stream = complaint.stream and re.search(rf"(?<![\w-]){re.escape(complaint.stream)}(?![\w-])", line)
-    names_client = " - cid:" in line and any(f':{name}"' in line for name in client_names)
-    return bool(concern.account or names_stream or names_client)
+    return bool(concern.account) or _names_stream(line, complaint.stream) or _names_client(line, client_names)
+
+
+def _names_stream(line: str, stream: str) -> bool:
+    """Tell whether a log line has a stream's name as a whole word. False for an empty name."""
+    return bool(stream and re.search(rf"(?<![\w-]){re.escape(stream)}(?![\w-])", line))
+
+
+def _names_client(line: str, client_names: set[str]) -> bool:
+    """Tell whether a log line is about a connection, which has a ``cid``, of one of these clients."""
+    return " - cid:" in line and any(f':{name}"' in line for name in client_names)

@@ -77,14 +77,22 @@ def _judge_named_stream(context: RequestContext) -> Iterator[Note]:
         else:
             yield unseen_note(f"response from a leader of {stream.name}")
     else:
-        yield Note(f"{stream.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
-        loss_notes = list(memory_loss(context, stream, state))
-        yield from loss_notes
-        yield from _judge_storing(context, stream, state)
-        # a stream in memory that has lost its messages has no sequence either
-        was_never_written = not state.last_sequence and not loss_notes
-        if was_never_written and context.complaint.consumer:
-            yield _never_written_note(context, stream, state)
+        yield from _judge_stream_with_leader(context, stream, state)
+
+
+def _judge_stream_with_leader(context: RequestContext, stream: Stream, state: StreamState) -> Iterator[Note]:
+    """Yield what a stream's leader reports, whether the stream has lost messages, and whether it stores new ones.
+
+    If the complaint is about a consumer, also point out a stream that has never had a message.
+    """
+    yield Note(f"{stream.name} has {plural(state.messages, 'message')}; {state.leader or 'its server'} leads it")
+    loss_notes = list(memory_loss(context, stream, state))
+    yield from loss_notes
+    yield from _judge_storing(context, stream, state)
+    # sequence 0 can also mean that a stream in memory has lost all its messages
+    was_never_written = not state.last_sequence and not loss_notes
+    if was_never_written and context.complaint.consumer:
+        yield _never_written_note(context, stream, state)
 
 
 def _leaderless_stream_note(context: RequestContext, stream_name: str, *, is_sure: bool) -> Note:
@@ -213,20 +221,26 @@ def _judge_trace(context: RequestContext, stream_label: str, node: str, events: 
     arrivals = [event for event in events if event.type == "js"]
     for arrival in arrivals:
         if arrival.error:
-            error = known_error(arrival.error)
-            fix = error.advice if error and error.advice else _CONFIG_FIX
-            yield fault_note(f"{stream_label} refuses messages: {arrival.error}", fix)
+            yield _refused_message_note(stream_label, arrival.error)
         else:
             yield Note("it accepts a traced message", node)
 
     is_mapped = any(event.type == "sm" for event in events)
-    # without a subject in the complaint, one of the stream's own subjects was traced
+    # If the complaint names no subject, the doctor has traced one of the stream's own subjects. That message must
+    # arrive, unless a mapping has redirected it.
     should_arrive = not context.complaint.subject and not is_mapped
     if should_arrive and not arrivals:
         # the checks for missing, unstable and incomplete routes
         yield from context.finding_notes("RT006", "RT010", "RT011")
         title = f"{stream_label} does not get a traced message"
         yield fault_note(title, "Move its leader, and check the routes", node=node)
+
+
+def _refused_message_note(stream_label: str, error_text: str) -> Note:
+    """Return the fault of a stream that refuses a traced message, with the advice for that error if there is any."""
+    error = known_error(error_text)
+    fix = error.advice if error and error.advice else _CONFIG_FIX
+    return fault_note(f"{stream_label} refuses messages: {error_text}", fix)
 
 
 def consumer_link(context: RequestContext) -> Iterator[Note]:
@@ -246,10 +260,19 @@ def consumer_link(context: RequestContext) -> Iterator[Note]:
         other_names = [consumer.name for consumer in all_consumers]
         yield from _judge_absent_consumer(context, other_names, consumer_gaps)
         return
-    for consumer in judged_consumers[:_MAX_JUDGED_CONSUMERS]:
+    yield from _judge_existing_consumers(context, judged_consumers, consumer_gaps)
+
+
+def _judge_existing_consumers(
+    context: RequestContext, consumers: list[ConsumerState], consumer_gaps: list[Note]
+) -> Iterator[Note]:
+    """Yield whether the first few consumers deliver, and then what was not checked.
+
+    ``consumer_gaps`` say why the stream may have further consumers. That matters only if the complaint names none.
+    """
+    for consumer in consumers[:_MAX_JUDGED_CONSUMERS]:
         yield from _judge_delivery(context, consumer)
-    if not complaint.consumer:
-        # an incomplete list does not matter once the named consumer is in it
+    if not context.complaint.consumer:
         yield from consumer_gaps
     if requested_consumers(context) is None:
         yield unchecked_note("the configuration and the waiting pulls were not read")
@@ -322,16 +345,23 @@ def _judge_delivery(context: RequestContext, consumer: ConsumerState) -> Iterato
 
 
 def _judge_backlog(context: RequestContext, consumer: ConsumerState) -> Iterator[Note]:
-    """Yield possible causes in a consumer's counts: no client, or no message.
+    """Yield a possible cause if a consumer has undelivered messages but no client, or has no message to deliver.
 
-    ``num_pending`` counts undelivered messages, and ``num_waiting`` the pulls that wait for one.
+    Having no message is normal for a consumer that has caught up. So it counts only if the client has got an error,
+    or if the consumer has never delivered anything.
     """
     name = f"Consumer {consumer.name}"
-    has_client = consumer.num_waiting or consumer.push_bound or consumer.num_ack_pending
-    if consumer.num_pending and not (has_client or pull_notes.count_of_pulls(context, consumer.name)):
+    has_undelivered_messages = bool(consumer.num_pending)
+    if has_undelivered_messages and not _has_client(context, consumer):
         yield possible_cause(f"{name} has messages, but no client waits for them", "Start or reconnect its client")
-    has_backlog = consumer.num_pending or consumer.num_ack_pending
-    has_never_delivered = consumer.deliveries == 0
-    if not has_backlog and (context.complaint.error or has_never_delivered):
+    is_idle = not has_undelivered_messages and not consumer.num_ack_pending
+    if is_idle and (context.complaint.error or consumer.deliveries == 0):
         fix = "If messages are expected, check its filter and its deliver policy. A fetch without messages times out"
         yield possible_cause(f"{name} reports no message to deliver", fix)
+
+
+def _has_client(context: RequestContext, consumer: ConsumerState) -> bool:
+    """Tell whether a client uses a consumer: it waits with a pull, subscribes, owes an ack, or was seen to pull."""
+    if consumer.num_waiting or consumer.push_bound or consumer.num_ack_pending:
+        return True
+    return bool(pull_notes.count_of_pulls(context, consumer.name))

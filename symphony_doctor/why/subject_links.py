@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from symphony_doctor.formats.nats.jwt import Jwt
+from symphony_doctor.model.accounts import Account
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.subjects import overlap, own_subjects
@@ -46,30 +48,44 @@ from symphony_doctor.why.users import permissions_in, rights_of, user_in
 def import_link(context: RequestContext) -> Iterator[Note]:
     """Yield notes on whether the imports of the request's subject are in effect on each node.
 
-    Each hop is judged: each account that the request reaches, with the subject that it has there. Without a subject,
-    all imports of the complaint's account are judged.
+    The request is followed through each account that it reaches. Without a subject, all imports of the complaint's
+    account are judged.
     """
     complaint = context.complaint
     hops = context.live.hops
     if complaint.stream and not complaint.subject:
         return  # a request to a stream of the own account needs no import
-    is_account_loaded = complaint.account and context.live.in_effect(complaint.account)
-    if not is_account_loaded:
-        # no server shows the imports in effect, so use the check for broken imports, which may be about another subject
-        yield from context.finding_notes("AC011", is_sure=not (complaint.subject or complaint.error))
+    yield from _stored_import_findings(context)
     if hops and hops[0].subject != complaint.subject:
         yield Note(f"the account maps {complaint.subject} to {hops[0].subject}")
-
-    path = [(hop.account, hop.subject) for hop in hops]
-    if not path:
-        path = [(complaint.account, complaint.subject or ">")]
-    for account, subject in path:
-        if not account:
-            continue  # the complaint names none, so its imports are unknown
+    for account, subject in _accounts_on_path(context):
         if import_notes := list(judge_imports(context, account, subject)):
             yield from import_notes
         elif account == complaint.account:
             yield from _judge_missing_import(context, complaint.subject)
+
+
+def _stored_import_findings(context: RequestContext) -> Iterator[Note]:
+    """Yield the broken imports that check AC011 has found, unless a server shows the account's imports in effect.
+
+    Such a finding may be about another subject. So it is only a possible cause if the complaint has a subject or error.
+    """
+    complaint = context.complaint
+    is_account_loaded = complaint.account and context.live.in_effect(complaint.account)
+    if not is_account_loaded:
+        yield from context.finding_notes("AC011", is_sure=not (complaint.subject or complaint.error))
+
+
+def _accounts_on_path(context: RequestContext) -> list[tuple[str, str]]:
+    """Return each known account that the request reaches, with the subject that the request has there.
+
+    If the request was not followed, that is just the complaint's account, with its subject or else all subjects.
+    """
+    complaint = context.complaint
+    path = [(hop.account, hop.subject) for hop in context.live.hops]
+    if not path:
+        path = [(complaint.account, complaint.subject or ">")]
+    return [(account, subject) for account, subject in path if account]
 
 
 def _judge_missing_import(context: RequestContext, subject: str) -> Iterator[Note]:
@@ -94,45 +110,68 @@ def _judge_missing_import(context: RequestContext, subject: str) -> Iterator[Not
 
 
 def _unused_exports(context: RequestContext, subject: str) -> Iterator[Note]:
-    """Yield a possible cause if subscribers here have received nothing, and another account exports their subject."""
-    hops = context.live.hops
-    subscriptions = [subscription for _, subscription in subscriptions_in(hops[0].subscriptions)] if hops else []
-    if not subscriptions or context.stream or any(subscription.msgs for subscription in subscriptions):
+    """Yield a possible cause if the account's subscribers have received nothing, and another exports their subject."""
+    if context.stream or not _has_only_idle_subscribers(context):
         return
     for account in context.cluster.accounts:
-        exports = [share for share in account.token.shares or () if not share.account and share.type == "stream"]
-        matching = [export.subject for export in exports if overlap(export.subject, subject)]
-        if matching and account.key != context.complaint.account:
-            title = f"Account {account.name} exports {matching[0]}, and {context.account_name()} has no import of it"
-            yield possible_cause(
-                title, "If the messages come from there, import it", "Its subscribers have received none."
+        exported_subject = _stream_export_of(account, subject)
+        if exported_subject is not None and account.key != context.complaint.account:
+            title = (
+                f"Account {account.name} exports {exported_subject}, and {context.account_name()} has no import of it"
             )
+            fix = "If the messages come from there, import it"
+            yield possible_cause(title, fix, "Its subscribers have received none.")
             return
 
 
-def subscriber_link(context: RequestContext) -> Iterator[Note]:
-    """Yield notes on whether a client or a stream receives the request's subject.
+def _has_only_idle_subscribers(context: RequestContext) -> bool:
+    """Tell whether the request's subject has subscribers in its own account, and none has received a message."""
+    hops = context.live.hops
+    if not hops:
+        return False
+    subscriptions = [subscription for _, subscription in subscriptions_in(hops[0].subscriptions)]
+    return bool(subscriptions) and not any(subscription.msgs for subscription in subscriptions)
 
-    A mirror or a stream with sources stores subjects without subscribing to them, so this link does not apply to it.
-    """
+
+def _stream_export_of(account: Account, subject: str) -> str | None:
+    """Return the subject of an account's first stream export that overlaps ``subject``; ``None`` if it has none."""
+    for share in account.token.shares or ():
+        is_export = not share.account  # an import names the account that it comes from
+        if is_export and share.type == "stream" and overlap(share.subject, subject):
+            return share.subject
+    return None
+
+
+def subscriber_link(context: RequestContext) -> Iterator[Note]:
+    """Yield notes on whether a client or a stream receives the request's subject."""
     complaint = context.complaint
-    stream = context.stream
     if not complaint.subject:
         if not complaint.stream:
             yield note_that_no("subject was named; use --subject")
         return
 
-    is_subject_of_stream = complaint.stream and not complaint.subject.startswith("$JS.")
-    if is_subject_of_stream:
+    if complaint.stream:
+        yield from _judge_receivers_with_stream(context)
+    else:
+        yield from _judge_receivers(context)
+
+
+def _judge_receivers_with_stream(context: RequestContext) -> Iterator[Note]:
+    """Yield notes on whether anything receives the subject of a complaint that also names a stream.
+
+    A mirror or a stream with sources stores subjects without subscribing to them, so it needs no receiver. If the
+    stream may exist unseen, it could be of that kind, so only the gaps in the evidence are yielded.
+    """
+    stream = context.stream
+    is_api_request = context.complaint.subject.startswith("$JS.")
+    if not is_api_request:
         if stream is not None and (stream.config.mirror or stream.config.sources):
             return
         if stream is None and (stream_gaps := gaps_in_streams(context)):
-            # the stream may exist unseen, and be a mirror or have sources
             yield from stream_gaps
             return
-    if complaint.stream:
-        # the check for a stream that acknowledges the requests of a service
-        yield from context.finding_notes("JS027")
+    # JS027 reports a stream that acknowledges the requests of a service
+    yield from context.finding_notes("JS027")
     yield from _judge_receivers(context)
 
 
@@ -142,34 +181,54 @@ def _judge_receivers(context: RequestContext) -> Iterator[Note]:
     There are two kinds of evidence: the servers' lists of subscriptions, and a message that was traced from each node.
     A trace is conclusive only if the message has a single hop: it stays in one account, under one subject.
     """
-    live = context.live
     subscription_gaps = _subscription_gaps(context)
     listed_receivers = list(_all_receivers(context))
-    is_single_hop = len(live.hops) == 1
-    trace_by_node = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
-    are_traces_complete = bool(trace_by_node) and len(trace_by_node) == len(live.traces)
-    delivering_nodes = {node for node, events in trace_by_node.items() if _reaches_receiver(events)}
-    conclusive_nodes = delivering_nodes if is_single_hop else set()
+    is_single_hop = len(context.live.hops) == 1
+    traces = _summarize_traces(context.live)
+    conclusive_nodes = traces.delivering_nodes if is_single_hop else set()
 
-    # the faults and the listed receivers
-    yield from _judge_undelivered_traces(context, trace_by_node, conclusive_nodes)
+    yield from _judge_undelivered_traces(context, traces.events_by_node, conclusive_nodes)
     yield from listed_receivers
     if listed_receivers and not subscription_gaps and not is_single_hop:
         # one destination of a mapping or an import can lack a subscriber although another has one
         yield from _unserved_hops(context)
-
-    # the incomplete evidence. A trace that was delivered makes up for incomplete lists
-    if trace_by_node and not are_traces_complete:
-        yield from unchecked_gaps(live.traces.items())
-    if listed_receivers and not delivering_nodes:
-        for gap in subscription_gaps:
-            yield unchecked_note(gap.text, gap.node)
-
-    # the conclusion
+    yield from _incomplete_evidence(context.live, traces, subscription_gaps if listed_receivers else ())
     for node in sorted(conclusive_nodes):
         yield Note("a traced message reaches a receiver", node)
     if not conclusive_nodes and not listed_receivers:
-        yield from _no_receiver(context, subscription_gaps, is_traced=are_traces_complete and is_single_hop)
+        yield from _no_receiver(context, subscription_gaps, is_traced=traces.are_complete and is_single_hop)
+
+
+class _TraceSummary(NamedTuple):
+    """The results of tracing a message from each node."""
+
+    events_by_node: dict[str, list[Event]]
+    """the events of each trace that succeeded"""
+    are_complete: bool
+    """there were traces, and all succeeded"""
+    delivering_nodes: set[str]
+    """the nodes from which the message reached a receiver"""
+
+
+def _summarize_traces(live: LiveEvidence) -> _TraceSummary:
+    events_by_node = {node: trace.value for node, trace in live.traces.items() if isinstance(trace, Seen)}
+    are_complete = bool(events_by_node) and len(events_by_node) == len(live.traces)
+    delivering_nodes = {node for node, events in events_by_node.items() if _reaches_receiver(events)}
+    return _TraceSummary(events_by_node, are_complete, delivering_nodes)
+
+
+def _incomplete_evidence(
+    live: LiveEvidence, traces: _TraceSummary, subscription_gaps: Iterable[Note]
+) -> Iterator[Note]:
+    """Yield as unchecked the traces that failed while others worked, and the lists of subscriptions that are missing.
+
+    A missing list does not matter if a traced message has reached a receiver.
+    """
+    if traces.events_by_node and not traces.are_complete:
+        yield from unchecked_gaps(live.traces.items())
+    if not traces.delivering_nodes:
+        for gap in subscription_gaps:
+            yield unchecked_note(gap.text, gap.node)
 
 
 def _subscription_gaps(context: RequestContext) -> list[Note]:
@@ -289,8 +348,9 @@ def _receiving_streams(context: RequestContext, hop: Hop) -> Iterator[Note]:
 def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
     """Yield a note for each client that subscribes to the subject of a hop, with any sign that it does not reply.
 
-    A hop is a subject in one account that the request reaches. If no account was named, it has the clients and the
-    subscriptions of all accounts. Last, yield whether the servers themselves respond, or which accounts subscribe.
+    A hop is a subject in one account that the request reaches. If the account is known, the servers list only the
+    clients that subscribe. Otherwise they list the clients of all accounts, so a client counts only if its
+    subscription is listed too.
     """
     account_suffix = _account_suffix(context, hop)
     # a node and a client ID identify a connection
@@ -302,15 +362,22 @@ def _receiving_clients(context: RequestContext, hop: Hop) -> Iterator[Note]:
         if (node, client_id) in subscription_by_connection:
             subscription = subscription_by_connection[node, client_id]
         elif hop.account:
-            subscription = Subscription(hop.subject)  # with an account, the servers have listed only subscribers
+            subscription = Subscription(hop.subject)  # it subscribes, although its subscription was not listed
         else:
-            continue  # without an account, they have listed all clients
+            continue
         queue = f" in queue group {subscription.qgroup}" if subscription.qgroup else ""
         yield Note(f"{peer.label}{account_suffix} subscribes to {subscription.subject}{queue}", node)
         yield from _reply_faults(context, hop, peer, subscription)
 
     subscriptions = list(subscription_by_connection.values())
-    if not peer_by_connection and _is_served_by_servers(context, hop, subscriptions):
+    yield from _summarize_subscriptions(context, hop, subscriptions, has_clients=bool(peer_by_connection))
+
+
+def _summarize_subscriptions(
+    context: RequestContext, hop: Hop, subscriptions: list[Subscription], *, has_clients: bool
+) -> Iterator[Note]:
+    """Yield that the servers themselves respond to a hop's subject, or, if no account was named, which subscribe."""
+    if not has_clients and _is_served_by_servers(context, hop, subscriptions):
         yield Note("the servers respond to it")
     elif not hop.account and subscriptions:
         accounts = {context.account_name(subscription.account) for subscription in subscriptions}
@@ -335,23 +402,28 @@ def _reply_faults(context: RequestContext, hop: Hop, peer: Peer, subscription: S
     if context.complaint.stream or not context.complaint.error:
         return
     is_imported = hop.account != context.complaint.account
-    # a request that passes an import gets a reply subject of the server
+    # when a request crosses an import, the server replaces its reply subject by one that begins with _R_
     reply_prefix = "_R_" if is_imported else "_INBOX"
     sample_reply_subject = f"{reply_prefix}.x.x"
     user = user_in(peer.jwt)
-    # a server counts from its own side: ``in_msgs`` are those that the client has sent
-    has_only_received = subscription.msgs and not peer.in_msgs
+    received_count = subscription.msgs
+    sent_count = peer.in_msgs  # the server counts from its own side
 
     if user and _is_reply_denied(context, hop.account, user, sample_reply_subject):
         title = f"The subscriber {peer.label} may not publish replies to {reply_prefix}.>"
         fix = "Allow responses in the permissions of its user (`nsc edit user --allow-pub-response`)"
         yield possible_cause(title, fix, denying_setting(context, user, "publish", sample_reply_subject))
-    elif has_only_received:
-        detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
-        if not is_imported and not gaps_in_streams(context):
-            detail += " No stream takes this subject, so a JetStream publish gets no response either."
-        fix = "Check that the service runs and replies. A client that only listens turns 'no responders' into a timeout"
-        yield possible_cause(f"The subscriber {peer.label} does not reply", fix, detail)
+    elif received_count and not sent_count:
+        yield _only_listens_note(context, peer, subscription, is_imported=is_imported)
+
+
+def _only_listens_note(context: RequestContext, peer: Peer, subscription: Subscription, *, is_imported: bool) -> Note:
+    """Return the possible cause that a subscriber has received requests, and has never sent a message."""
+    detail = f"It has received {plural(subscription.msgs, 'message')} on {subscription.subject}, and sent none."
+    if not is_imported and not gaps_in_streams(context):
+        detail += " No stream takes this subject, so a JetStream publish gets no response either."
+    fix = "Check that the service runs and replies. A client that only listens turns 'no responders' into a timeout"
+    return possible_cause(f"The subscriber {peer.label} does not reply", fix, detail)
 
 
 def _is_reply_denied(context: RequestContext, account: str, user: Jwt, reply_subject: str) -> bool:
@@ -438,7 +510,7 @@ def _nearest_settings(context: RequestContext, subject: str) -> Iterator[str]:
     if declared.mappings and is_unmapped:
         yield suggest_names(subject, declared.mappings, lead="None of its mappings matches. The nearest is that of")
 
-    # a timeout or "no responders" can be of a service, so a stream is named only if the error mentions one
+    # A timeout or "no responders" may as well concern a service. So suggest a stream only if the error mentions one.
     if not re.search("(?i)stream", context.complaint.error):
         return
     if stream := _nearest_stream(context, subject):

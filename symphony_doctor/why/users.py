@@ -150,27 +150,43 @@ def _issuer_faults(cluster: Cluster, user: Jwt, user_name: str, now: float) -> I
     revoked, or have expired.
     """
     token = token_of(user)
-    # without issuer_account, the signing key is mistaken for the account, and no such account is found
     named_account = cluster.account(token.account or "")
     signing_account = _account_with_key(cluster, user.issuer)
-    names_other_account = bool(user.issuer_account) and named_account is not signing_account
-    names_wrong_account = names_other_account or named_account is None
-    if signing_account is not None and names_wrong_account:
+    if signing_account is not None and _names_wrong_account(user, named_account, signing_account):
         yield _wrong_account_refusal(user, user_name, signing_account)
 
     is_expired = user.expires_at is not None and user.expires_at <= now
-    # without the JWTs of the accounts, only an expiry can be proven
-    fault = login_fault(cluster, token, now) if cluster.accounts or is_expired else None
-    if not fault:
+    if not cluster.accounts and not is_expired:
+        return  # without the JWTs of the accounts, only an expiry can be proven
+    fault = login_fault(cluster, token, now)
+    if fault is None:
         return
     title_start, title_end, fix = fault
-    setting = ""
+    title = f"{title_start}{user_name}{title_end}"
     if named_account is not None and named_account.token.has_revoked(token):
-        setting = f"The revocations in the JWT of account {named_account.name} include this user."
+        yield Refusal(title, fix, f"The revocations in the JWT of account {named_account.name} include this user.")
     elif signing_account is None and not is_expired:
-        fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
-        setting = f"The iss of the user's JWT is {cut_middle(user.issuer)}. {_keys_of(named_account, user)}"
-    yield Refusal(f"{title_start}{user_name}{title_end}", fix, setting)
+        yield _unknown_issuer_refusal(user, named_account, title, fix)
+    else:
+        yield Refusal(title, fix, "")
+
+
+def _names_wrong_account(user: Jwt, named_account: Account | None, signing_account: Account) -> bool:
+    """Tell whether a user's JWT leads the server to another account than the one whose key has signed it, or to none.
+
+    A JWT that a signing key has signed must name its account in issuer_account. If it does not, the server mistakes the
+    signing key for the account, and finds no such account.
+    """
+    if named_account is None:
+        return True
+    return bool(user.issuer_account) and named_account is not signing_account
+
+
+def _unknown_issuer_refusal(user: Jwt, named_account: Account | None, title: str, fix: str) -> Refusal:
+    """Return the refusal of a user whose JWT was signed by a key of no known account, which may just not be pushed."""
+    fix += ". If the account or its key is new, push the account JWT instead (`nsc push`)"
+    setting = f"The iss of the user's JWT is {cut_middle(user.issuer)}. {_keys_of(named_account, user)}"
+    return Refusal(title, fix, setting)
 
 
 def _account_with_key(cluster: Cluster, key: str) -> Account | None:

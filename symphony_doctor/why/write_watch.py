@@ -116,12 +116,10 @@ class WriteWatch:
         while the account has no consumer. Return false if the leader does not respond, or no subject may be watched.
         """
         if self._may_have_consumers:
-            # leave the inboxes before the next request, which can take a while
-            await self._subscribe_only([subject for subject in self._subscriptions if subject != INBOXES])
+            await self._leave_inboxes()  # at once, because the next request can take a while
 
         info = await self._ask(f"$JS.API.STREAM.INFO.{self._complaint.stream}", Replicated)
-        is_clustered = self._listened.before.size > 1
-        if info is None or not info.config or (is_clustered and not info.cluster.leader):
+        if info is None or not self._is_from_leader(info):
             self._listened.writes_lacking = Missing.of(Reason.REQUEST_TIMED_OUT, "the leader of the stream")
             self._listened.has_own_errors = True
             return False
@@ -129,14 +127,31 @@ class WriteWatch:
         if not subjects:
             return False
 
+        if await self._may_watch_inboxes():
+            subjects.append(INBOXES)
+        await self._subscribe_only(subjects)
+        return True
+
+    async def _leave_inboxes(self) -> None:
+        await self._subscribe_only([subject for subject in self._subscriptions if subject != INBOXES])
+
+    def _is_from_leader(self, info: Replicated) -> bool:
+        """Tell whether a STREAM.INFO response describes a stream that has a leader, or is on a single server."""
+        is_clustered = self._listened.before.size > 1
+        return bool(info.config) and (not is_clustered or bool(info.cluster.leader))
+
+    async def _may_watch_inboxes(self) -> bool:
+        """Tell whether the doctor may subscribe to the clients' inboxes: it is permitted to, and no consumer exists.
+
+        Once the account may have a consumer, that holds for the rest of the watch, and is recorded as the reason why
+        the responses to writes are missing.
+        """
         if not self._may_have_consumers and not await self._reports_no_consumers():
             self._may_have_consumers = True
         if self._may_have_consumers:
             self._listened.writes_lacking = _HAS_CONSUMERS
-        elif self._client.permissions.subscribe.permits(INBOXES):
-            subjects.append(INBOXES)
-        await self._subscribe_only(subjects)
-        return True
+            return False
+        return self._client.permissions.subscribe.permits(INBOXES)
 
     async def _reports_no_consumers(self) -> bool:
         """Ask for the account's usage, and tell whether the response proves that the account has no consumer."""

@@ -52,14 +52,17 @@ class _Difference(NamedTuple):
 def refused_fields(context: RequestContext, owners: list[Owner]) -> Iterator[tuple[str, Note]]:
     """Yield at most one cause in the fields of the client's own request, with the name of the link that it fails.
 
-    A declaration is a request that creates or updates a stream or a consumer. The first of these counts: the fields in
-    which a declaration that was seen differs from what exists; the fields or headers that the error names; a difference
-    that only the error shows. ``owners`` are the things with settings on the request's path, including the request.
+    A declaration is a request that creates or updates a stream or a consumer. The best explanation is chosen:
+
+    1. The declaration was seen, and differs from the stream or consumer that exists.
+    2. The error names fields or headers.
+    3. The error shows a conflict with what exists, but the differing field is unknown.
+
+    ``owners`` are the things with settings on the request's path, including the request itself.
     """
     error = context.complaint.error
     link = context.error.first_link or "client"
-    is_of_consumer = "consumer" in error.lower() or bool(context.complaint.consumer)
-    kind = Kind.CONSUMER if is_of_consumer else Kind.STREAM
+    kind = _declared_kind(context)
     declaration = _seen_request(owners, kind)
     existing = _existing_target(context, owners, kind, declaration)
     # the existing stream or consumer matters only if the error is that the declaration conflicts with it
@@ -74,6 +77,12 @@ def refused_fields(context: RequestContext, owners: list[Owner]) -> Iterator[tup
         yield link, _named_fields_note(context, named_settings, conflicting)
     elif conflicting is not None:
         yield link, _unseen_difference_note(context, conflicting)
+
+
+def _declared_kind(context: RequestContext) -> Kind:
+    """Return whether the client has declared a consumer or a stream, judging by the complaint and its error."""
+    is_of_consumer = "consumer" in context.complaint.error.lower() or bool(context.complaint.consumer)
+    return Kind.CONSUMER if is_of_consumer else Kind.STREAM
 
 
 def _seen_request(owners: list[Owner], kind: Kind) -> Owner | None:
@@ -97,18 +106,23 @@ def can_refuse_declaration(error: str) -> bool:
 
 
 def _existing_target(context: RequestContext, owners: list[Owner], kind: Kind, request: Owner | None) -> Owner | None:
-    """Return the existing stream or consumer that the client declares; ``None`` if it was not seen.
-
-    A stream gets its whole configuration, if that was read. A consumer is found by the name in the complaint, or by a
-    name in ``request``, the client's declaration.
-    """
+    """Return the existing stream or consumer that the client's ``request`` declares; ``None`` if it was not seen."""
     if kind is Kind.STREAM:
-        for owner in owners:
-            if owner.kind is Kind.STREAM and owner.stream and owner.stream is context.stream:
-                whole_config = context.live.stream_config
-                return replace(owner, values=whole_config) if whole_config else owner
-        return None
+        return _existing_stream(context, owners)
+    return _existing_consumer(context, owners, request)
 
+
+def _existing_stream(context: RequestContext, owners: list[Owner]) -> Owner | None:
+    """Return the complaint's stream among the ``owners`` of settings, with its whole configuration if that was read."""
+    for owner in owners:
+        if owner.kind is Kind.STREAM and owner.stream and owner.stream is context.stream:
+            whole_config = context.live.stream_config
+            return replace(owner, values=whole_config) if whole_config else owner
+    return None
+
+
+def _existing_consumer(context: RequestContext, owners: list[Owner], request: Owner | None) -> Owner | None:
+    """Return the consumer among the ``owners`` of settings that the complaint or the client's ``request`` names."""
     consumer_names = {context.complaint.consumer}
     if request is not None:
         consumer_names |= {str(request.get("name")), str(request.get("durable_name"))}
@@ -129,16 +143,26 @@ def _effective_value(setting: Setting) -> Any:  # noqa: ANN401 - JSON
     if value := _without_empty(setting.value):
         return value
 
-    is_plain_stream = owner.kind is Kind.STREAM and not (owner.get("mirror") or owner.get("sources"))
-    if is_plain_stream and name == "duplicate_window":
-        max_age = owner.get("max_age")
-        is_max_age_shorter = isinstance(max_age, int) and 0 < max_age < _DEFAULT_DUPLICATE_WINDOW
-        return max_age if is_max_age_shorter else _DEFAULT_DUPLICATE_WINDOW
-    if is_plain_stream and name == "subjects":
+    if name == "duplicate_window" and _is_plain_stream(owner):
+        return _default_duplicate_window(owner)
+    if name == "subjects" and _is_plain_stream(owner):
         return [owner.get("name")]
     if owner.kind is Kind.CONSUMER and name in {"name", "durable_name"}:
         return owner.get("name") or owner.get("durable_name")
     return setting.field.absent or None
+
+
+def _is_plain_stream(owner: Owner) -> bool:
+    """Tell whether the owner of a setting is a stream with neither a mirror nor sources."""
+    return owner.kind is Kind.STREAM and not (owner.get("mirror") or owner.get("sources"))
+
+
+def _default_duplicate_window(stream: Owner) -> int:
+    """Return the duplicate window of a stream that sets none: the server's default, or max_age if that is shorter."""
+    max_age = stream.get("max_age")
+    if isinstance(max_age, int) and 0 < max_age < _DEFAULT_DUPLICATE_WINDOW:
+        return max_age
+    return _DEFAULT_DUPLICATE_WINDOW
 
 
 def _without_empty(value: Any) -> Any:  # noqa: ANN401 - JSON
@@ -276,28 +300,29 @@ def _is_named_in(error: str, field: Field) -> bool:
 def _named_fields(context: RequestContext, owners: list[Owner], kind: Kind) -> list[Setting]:
     """Return the headers that the client's error names, or else the named fields of a declaration of this ``kind``.
 
-    If `--listen` has seen the request, the fields that it sets come first. Otherwise the settings have no values. The
-    list is empty if the error is not a refusal, because a name in another error means nothing.
+    Headers that the request is seen to set are preferred. Among the fields of a declaration, those that it lacks stay
+    at the end, because the server can also refuse the lack of a field. The list is empty if the error is not a refusal,
+    because a name in another error means nothing.
     """
-    error = context.complaint.error
-    if not re.search(_REFUSAL, error):
+    if not re.search(_REFUSAL, context.complaint.error):
         return []
-    for request_kind in (Kind.HEADERS, kind):
-        request = _seen_request(owners, request_kind)
-        if request is None:
-            request = Owner(kind=request_kind, label="the client's request", link="client", values={}, is_request=True)
-        fields = [field for field in _distinct_fields(request_kind) if _is_named_in(error, field)]
-        if not fields:
-            continue
+    if headers := _settings_named_in_error(context, owners, Kind.HEADERS):
+        present_headers = [header for header in headers if not header.is_absent]
+        return present_headers or headers
+    fields = _settings_named_in_error(context, owners, kind)
+    return sorted(fields, key=lambda field: field.is_absent)
 
-        settings = [Setting(field, request, context) for field in fields]
-        present_settings = [setting for setting in settings if not setting.is_absent]
-        if request_kind is Kind.HEADERS:
-            return present_settings or settings
-        # a rule can be about a field that a declaration lacks
-        absent_settings = [setting for setting in settings if setting.is_absent]
-        return present_settings + absent_settings
-    return []
+
+def _settings_named_in_error(context: RequestContext, owners: list[Owner], kind: Kind) -> list[Setting]:
+    """Return the settings of this ``kind`` whose names occur in the client's error.
+
+    They have values only if `--listen` has seen the client's request, which is then among the ``owners``.
+    """
+    request = _seen_request(owners, kind)
+    if request is None:
+        request = Owner(kind=kind, label="the client's request", link="client", values={}, is_request=True)
+    fields = [field for field in _distinct_fields(kind) if _is_named_in(context.complaint.error, field)]
+    return [Setting(field, request, context) for field in fields]
 
 
 def _named_fields_note(context: RequestContext, named_settings: list[Setting], existing: Owner | None) -> Note:
