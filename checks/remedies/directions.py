@@ -55,8 +55,8 @@ def _has_failing_ui(cluster: Cluster, node: Node) -> bool:
 def _seems_clustered(cluster: Cluster, node: Node) -> bool:
     """Tell whether a node seems to be in the cluster.
 
-    If its routes are known, it must have one, unless no other node is up. Otherwise the INFO greeting of its server
-    must have the most common cluster name; a tie is enough. If neither is known, assume that it is in the cluster.
+    If its routes are known, it must have one, unless no other node is up. Otherwise the cluster name in the INFO
+    greeting of its server decides. If neither is known, assume that it is in the cluster.
     """
     if isinstance(node.routes, Seen):
         if node.routes.value:
@@ -65,10 +65,14 @@ def _seems_clustered(cluster: Cluster, node: Node) -> bool:
         return not has_running_peer
     if not isinstance(node.greeting, Seen):
         return True
-    cluster_name = node.greeting.value.cluster
+    return _is_most_common_cluster_name(cluster, node.greeting.value.cluster)
+
+
+def _is_most_common_cluster_name(cluster: Cluster, cluster_name: str | None) -> bool:
+    """Tell whether no other cluster name occurs in more INFO greetings than this one. False for an empty name."""
     if not cluster_name:
         return False
-    name_counts = Counter(other.greeting.value.cluster for other in cluster.nodes if isinstance(other.greeting, Seen))
+    name_counts = Counter(node.greeting.value.cluster for node in cluster.nodes if isinstance(node.greeting, Seen))
     return name_counts[cluster_name] == max(name_counts.values())
 
 

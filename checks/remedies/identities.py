@@ -71,24 +71,37 @@ def group_to_keep(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str
     ``grouped`` has two or more groups of nodes with the same identity, the largest first. The first rule that applies
     decides:
 
-    1. If system_account was changed on some nodes, all from the same account: the group that still has that account.
-    2. The group with the most data, if it has streams and shares none with the largest group. Groups that share streams
-       were one cluster.
-    3. The group with the most data, if the two largest groups have the same size.
-    4. The largest group.
+    1. If system_account was changed on some nodes, keep the group that still has the original account.
+    2. If the group with the most data shares no stream with the largest group, they never were one cluster. Keep the
+       group with the most data, provided that it has streams.
+    3. If the two largest groups have the same size, keep the group with the most data.
+    4. Keep the largest group.
+    """
+    unchanged_group = _group_with_original_system_account(cluster, grouped)
+    if unchanged_group is not None:
+        return unchanged_group
+    largest = grouped[0]
+    with_most_data = max(grouped, key=lambda group: weight(cluster, group))
+    its_streams = held_by(cluster, *with_most_data)
+    if its_streams and its_streams.isdisjoint(held_by(cluster, *largest)):
+        return with_most_data
+    is_tie = len(largest) <= len(grouped[1])
+    return with_most_data if is_tie else largest
+
+
+def _group_with_original_system_account(cluster: Cluster, grouped: list[tuple[str, ...]]) -> tuple[str, ...] | None:
+    """Return the group that still has the system account which other nodes had before their setting was changed.
+
+    The meta group of that account is the one that knows the streams. Return ``None`` if no group has the account, or
+    if the changed nodes did not all have the same account before.
     """
     former_accounts = {former_system_account(node) for node in cluster.nodes} - {None}
-    if len(former_accounts) == 1:
-        for group in grouped:
-            if {_system_account(cluster, name) for name in group} == former_accounts:
-                return group  # the meta group of the former system account knows the streams
-    largest = grouped[0]
-    richest = max(grouped, key=lambda group: weight(cluster, group))
-    richest_streams = held_by(cluster, *richest)
-    if richest_streams and richest_streams.isdisjoint(held_by(cluster, *largest)):
-        return richest
-    is_tie = len(largest) <= len(grouped[1])
-    return richest if is_tie else largest
+    if len(former_accounts) != 1:
+        return None
+    for group in grouped:
+        if {_system_account(cluster, name) for name in group} == former_accounts:
+            return group
+    return None
 
 
 def weight(cluster: Cluster, names: Iterable[str]) -> DataWeight:
@@ -149,7 +162,8 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories
     primary_node = node_of(cluster, primary)
     foreign_nodes = [node_of(cluster, name) for name in foreign]
     commands: list[AnyStep] = []
-    # join uses temporary signing keys, which every connected server must confirm; one of another identity does not
+    # Every connected server must confirm the temporary signing keys that join uses. A server with another identity
+    # does not confirm them, so only the primary may run.
     for node in cluster.nodes:
         if node.name != primary and node.is_up:
             commands += step("Stop the other nodes", STOP, node=node.name)
@@ -162,11 +176,9 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories
             node=primary,
         )
 
-    # the doctor's credentials may belong to another identity; then join needs those of the primary's system account
-    rejects_credentials = primary_node.is_up and isinstance(primary_node.server, Missing)
-    login_account = _system_account(cluster, primary) if rejects_credentials else None
+    login_account = _account_needing_credentials(cluster, primary_node)
     heading = "The data of the first node stays. Give system credentials of that node with --creds"
-    # these steps have no command: they declare the discarded streams, for the check for data loss
+    # These steps run no command. They only declare which streams are discarded, so that the loss can be predicted.
     commands += [ByHand(heading=heading, discards=discard(node, held_streams(node))) for node in foreign_nodes]
     commands.append(Doctor("join", directories, login_account, heading=heading))
     return Remedy(
@@ -177,6 +189,16 @@ def keep_one(cluster: Cluster, primary: str, foreign: Iterable[str], directories
         parameters=(("primary", primary),),
         costs=(f"The data of {listing(node.name for node in foreign_nodes)} is moved aside and stays on the disk",),
     )
+
+
+def _account_needing_credentials(cluster: Cluster, node: Node) -> str | None:
+    """Return the system account of a node that runs but gave the doctor no report; ``None`` for any other node.
+
+    The doctor's credentials may belong to another identity than this node has. The operator must then give `join`
+    credentials for the node's own system account.
+    """
+    rejects_credentials = node.is_up and isinstance(node.server, Missing)
+    return _system_account(cluster, node.name) if rejects_credentials else None
 
 
 def choice_of_data(cluster: Cluster, names: Iterable[str]) -> str:
@@ -224,12 +246,12 @@ def _system_account(cluster: Cluster, name: str) -> str | None:
 def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str]) -> Remedy:
     """Return the remedy that gives the ``others`` the identity of the ``kept`` nodes, without deleting their data.
 
-    The identity is the operator and the system account. ``accounts/`` is replaced, or the discarded accounts would
-    spread to all nodes. ``storage/`` is moved aside unless it belongs to the meta group that is kept. Streams that only
-    the others have are backed up before and restored.
+    The identity is the operator and the system account. The remedy backs up the streams that only the others have,
+    copies the configuration from one kept node (the source) to them, and restores those streams. It also replaces
+    their ``accounts/``, or the discarded accounts would spread to all nodes. Their ``storage/`` is moved aside
+    unless it belongs to the meta group that is kept.
 
-    If the streams of one of these nodes are unknown, the remedy only asks for access to its store. For former members,
-    it likewise asks for the files of the source first.
+    If stores or files that decide these steps were not read, the remedy only asks for access to them.
     """
     source = source_of(cluster, kept)
     targets = tuple(others)
@@ -239,10 +261,10 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
     streams_to_save = _streams_to_save(cluster, kept, targets)
     targets_losing_store = [name for name in targets if not keeps_store(cluster, source, node_of(cluster, name))]
     if not targets_losing_store and not isinstance(node_of(cluster, source).nats_config, Seen):
-        # all targets were members of this cluster, so the files of the source may show that a smaller repair is enough
+        # Every target keeps its store, so it has been a member of this cluster before. A smaller repair may then be
+        # enough, but only the unread nats.config of the source can show that.
         return find_out(cluster, [source], f"what {listing(targets)} must change")
-    # a majority of empty stores would outvote the only copy of the data, so they get a copy before any of them starts
-    must_copy_storage = len(targets_losing_store) >= cluster.majority and bool(held_by(cluster, *kept))
+    must_copy_storage = _would_outvote_data(cluster, targets_losing_store, kept)
 
     commands = list(_back_up(cluster, targets, streams_to_save))
     commands += _replace_identities(cluster, source, targets, streams_to_save, starts=not must_copy_storage)
@@ -265,6 +287,15 @@ def share_identity(cluster: Cluster, kept: tuple[str, ...], others: Iterable[str
         preconditions=tuple(preconditions),
         follow_ups=tuple(follow_ups),
     )
+
+
+def _would_outvote_data(cluster: Cluster, emptied: Collection[str], kept: tuple[str, ...]) -> bool:
+    """Tell whether the ``emptied`` nodes are a majority, while the ``kept`` nodes have streams.
+
+    If two of three nodes start with empty stores, they outvote the only node with data. They must therefore get a copy
+    of its storage before either of them starts.
+    """
+    return len(emptied) >= cluster.majority and bool(held_by(cluster, *kept))
 
 
 def _replace_identities(

@@ -41,9 +41,10 @@ class _Succession(NamedTuple):
 def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str = "") -> tuple[Remedy, ...]:
     """Return the remedy that replaces lost peers with `join --replace`; nothing if none is lost or `join` would refuse.
 
-    A peer of the meta group is lost if its host is unreachable, if it has a successor (a node that can take its place),
-    or if it is one of the ``emptied`` nodes, whose disks are blank. For a peer without a successor, the command has a
-    placeholder for a new host. ``loss`` is the cost: a statement about the data that would be lost.
+    A peer of the meta group is missing if it does not run with its store. A successor is an existing node that can take
+    its place. For a peer without a successor, the command has a placeholder for a new host.
+
+    ``emptied`` names the nodes whose disks are blank. ``loss`` is a sentence about the data that would be lost.
     """
     # the peers that run and still have their stores
     members = voters(cluster)
@@ -53,23 +54,42 @@ def replace_machines(cluster: Cluster, emptied: Collection[str] = (), loss: str 
     succession = _find_succession(cluster, members, missing_peers, emptied)
     if succession is None:
         return ()
-    successors, without_raft_state, unreachable = succession
 
-    # join takes the directories of all nodes of the future cluster
-    staying = _local_first(node for node in members if node not in successors)
-    directories = [directory_argument(node) for node in (*staying, *successors)]
-    placeholders = _host_placeholders(len(missing_peers) - len(successors))
-    for host in placeholders:
-        model = unreachable[0] if unreachable else staying[-1]
+    placeholders = _host_placeholders(len(missing_peers) - len(succession.successors))
+    directories = _future_directories(members, succession, placeholders)
+    lost_names = _peer_names(cluster, missing_peers)
+    successor_names = [node.name for node in succession.successors]
+    remedy = _replacement(lost_names, successor_names, placeholders, is_any_unreachable=bool(succession.unreachable))
+    costs = _replacement_costs(loss, succession.without_raft_state)
+    return (replace(remedy, commands=(_join_command(cluster, directories, lost_names),), costs=costs),)
+
+
+def _future_directories(members: list[Node], succession: _Succession, new_hosts: list[str]) -> list[str]:
+    """Return the directories of all nodes that the cluster will have after a replacement, as arguments for `join`.
+
+    The ``members`` that stay come first, then the successors, then the ``new_hosts``. The directory on a new host is a
+    guess: it has the SSH login and path of a lost machine, or else those of a member.
+    """
+    staying = _local_first(node for node in members if node not in succession.successors)
+    directories = [directory_argument(node) for node in (*staying, *succession.successors)]
+    for host in new_hosts:
+        model = succession.unreachable[0] if succession.unreachable else staying[-1]
         directories.append(_directory_on_host(host, model))
-    lost_names = sorted(name_of(cluster, peer) or "NAME" for peer in missing_peers)
-    successor_names = [node.name for node in successors]
-    remedy = _replacement(lost_names, successor_names, placeholders, is_any_unreachable=bool(unreachable))
+    return directories
+
+
+def _peer_names(cluster: Cluster, peer_ids: Iterable[str]) -> list[str]:
+    """Return the sorted server names of some peers. An unknown name is ``NAME``, for the operator to fill in."""
+    return sorted(name_of(cluster, peer) or "NAME" for peer in peer_ids)
+
+
+def _replacement_costs(loss: str, without_raft_state: list[Node]) -> tuple[str, ...]:
+    """Return the costs of a replacement: the ``loss`` of data, if any, and the stores that `join` refills."""
     costs = [loss] if loss else []
     if without_raft_state:
         names = listing(node.name for node in without_raft_state)
         costs.append(f"The Raft state of {names} is gone, so the same command refills its store")
-    return (replace(remedy, commands=(_join_command(cluster, directories, lost_names),), costs=tuple(costs)),)
+    return tuple(costs)
 
 
 def _find_succession(
@@ -77,35 +97,60 @@ def _find_succession(
 ) -> _Succession | None:
     """Decide which nodes take the places of the ``missing_peers``; ``None`` if the nodes do not fit a replacement.
 
-    ``members`` are the peers that run and still have their stores. Each other node must be either a lost machine or a
-    successor, and there must be no more successors than missing peers. ``emptied`` are nodes whose disks are blank.
+    ``members`` are the peers that run and still have their stores. Each other node is either a lost machine, or must
+    be fit to succeed a peer. Places that are still vacant go to members that the operator has already added by hand.
+    ``emptied`` names the nodes whose disks are blank.
     """
+    succession = _classify_non_members(cluster, members)
+    if not _are_successors_fit(cluster, succession, emptied):
+        return None
+    vacancies = len(missing_peers) - len(succession.successors)
+    if vacancies < 0:
+        return None  # there are more successors than places
+    added_by_hand = _members_added_later(cluster, members, missing_peers)
+    successors = succession.successors + added_by_hand[:vacancies]
+    if not successors and not succession.unreachable:
+        return None  # no machine is lost and none is new, so the peer was removed from the routes on purpose
+    return succession._replace(successors=successors)
+
+
+def _classify_non_members(cluster: Cluster, members: list[Node]) -> _Succession:
+    """Divide the nodes that are not ``members`` into lost machines, whose hosts are unreachable, and successors."""
     non_members = [node for node in cluster.nodes if node not in members]
     unreachable = [node for node in non_members if node.directory is not None and is_host_unreachable(cluster, node)]
     successors = [node for node in non_members if node not in unreachable]
-    without_raft_state = []
-    if unreachable and len(members) == 1:
-        last_member = members[0]
-        without_raft_state = [node for node in successors if _is_on_host(node) and can_take_store_of(node, last_member)]
-    must_be_blank = [node for node in successors if node not in without_raft_state]
-    peers = stored_peers(cluster)
-    if not all(_can_be_successor(node, peers, emptied, is_any_unreachable=bool(unreachable)) for node in must_be_blank):
-        return None
-    vacancies = len(missing_peers) - len(successors)
-    if vacancies < 0:
-        return None
-    successors += _members_added_later(cluster, members, missing_peers)[:vacancies]
-    if not successors and not unreachable:
-        return None  # the peer was removed from the routes on purpose
+    without_raft_state = _refillable_from_last_member(successors, members) if unreachable else []
     return _Succession(successors, without_raft_state, unreachable)
 
 
-def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
-    """Return the remedy for peers that are down and never return, while the others have a quorum. It names the loss.
+def _refillable_from_last_member(nodes: list[Node], members: list[Node]) -> list[Node]:
+    """Return the ``nodes`` to which `join` can copy the store of the only member; none if several members remain."""
+    if len(members) != 1:
+        return []
+    return [node for node in nodes if _is_on_host(node) and can_take_store_of(node, members[0])]
 
-    Peers that are no longer nodes are removed, and so is a single node if enough others remain. Otherwise new machines
-    replace them with `join --replace`, or new volumes for pods. If `join` cannot be used yet, the remedy asks to read
-    all nodes first.
+
+def _are_successors_fit(cluster: Cluster, succession: _Succession, emptied: Collection[str]) -> bool:
+    """Tell whether each successor can take the place of a lost peer.
+
+    That needs a blank disk, except for a node without Raft state: `join` replaces its store in any case.
+    """
+    must_be_blank = [node for node in succession.successors if node not in succession.without_raft_state]
+    peers = stored_peers(cluster)
+    is_any_unreachable = bool(succession.unreachable)
+    return all(_can_be_successor(node, peers, emptied, is_any_unreachable=is_any_unreachable) for node in must_be_blank)
+
+
+def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
+    """Return the remedy that gives up peers which are permanently lost, while the others still have a quorum.
+
+    The first way that is possible is chosen. Its cost names the data that is lost.
+
+    1. Remove the peers, if none of them is still a configured node, or if the cluster can spare the one that is
+    lost.
+    2. Replace them with new machines, by `join --replace`.
+    3. If the nodes are pods, start them again on empty volumes.
+    4. Ask to read all nodes first, because `join` needs their directories.
     """
     lost_nodes = [node for node in cluster.nodes if node.name in names]
     staying = _local_first(node for node in cluster.nodes if node.name not in names)
@@ -120,8 +165,7 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
         new_hosts = _host_placeholders(len(lost_nodes))
         title = f"Replace {listed_names} with {listing(new_hosts)}"
         preconditions = (f"Install Symphony on {listing(new_hosts)}",)
-        directories = [directory_argument(node) for node in staying]
-        directories += [_directory_on_host(host, model=staying[-1]) for host in new_hosts]
+        directories = _directories_with_new_hosts(staying, new_hosts)
         steps = (_join_command(cluster, directories, [node.peer_name for node in lost_nodes]),)
     elif any(pod_of(node) for node in cluster.nodes):
         title = f"Start {listed_names} with the same name on an empty volume"
@@ -138,6 +182,12 @@ def give_up_nodes(cluster: Cluster, names: Sequence[str]) -> Remedy:
         preconditions=preconditions,
         costs=(f"Giving {verb(len(names), 'it', 'them')} up {loss}",),
     )
+
+
+def _directories_with_new_hosts(staying: list[Node], new_hosts: list[str]) -> list[str]:
+    """Return the directories of the ``staying`` nodes, and one on each new host with the path of the last of them."""
+    directories = [directory_argument(node) for node in staying]
+    return directories + [_directory_on_host(host, model=staying[-1]) for host in new_hosts]
 
 
 def _removal_commands(cluster: Cluster, names: Sequence[str], staying: Iterable[Node]) -> tuple[Doctor, ...]:
@@ -197,13 +247,13 @@ def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
 
     Return nothing unless exactly one node has moved, and all nodes are up and have a known directory on a host.
     """
-    moved = [node for node in cluster.nodes if has_moved(cluster, node)]
-    if len(moved) != 1 or not all(node.is_up and _is_on_host(node) for node in cluster.nodes):
+    node = _only_moved_node(cluster)
+    if node is None or not _are_all_running_on_hosts(cluster):
         return ()
-    node = moved[0]
     others = _local_first(other for other in cluster.nodes if other is not node)
     directories = [directory_argument(other) for other in others]
-    # if its files were read, the doctor already has the directory on the new machine
+    # If the doctor has read the node's files, it knows the directory on the new machine. Otherwise the command gets a
+    # placeholder, which the operator replaces with the new host.
     if isinstance(node.nats_config, Seen):
         destination = "a new machine"
         directories.append(directory_argument(node))
@@ -218,6 +268,17 @@ def follow_moved_node(cluster: Cluster) -> tuple[Remedy, ...]:
             condition=f"{node.name} has moved to {destination}",
         ),
     )
+
+
+def _only_moved_node(cluster: Cluster) -> Node | None:
+    """Return the node that has moved to another machine; ``None`` if none or several have."""
+    moved = [node for node in cluster.nodes if has_moved(cluster, node)]
+    return moved[0] if len(moved) == 1 else None
+
+
+def _are_all_running_on_hosts(cluster: Cluster) -> bool:
+    """Tell whether every node is up, has a known directory, and runs outside a container."""
+    return all(node.is_up and _is_on_host(node) for node in cluster.nodes)
 
 
 def _join_command(cluster: Cluster, directories: list[str], replaced: list[str]) -> Doctor:

@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     MoveAside,
     Node,
     NodePath,
+    Position,
     Prediction,
     Remedy,
     Risk,
@@ -261,8 +262,9 @@ def put_back_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerS
 def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, FormerStore]) -> list[StreamKey]:
     """Return the streams with one replica that could not be compared between a former store and the cluster.
 
-    ``former_stores`` are the stores that the servers no longer use, by node. The doctor reads the last message only of
-    a sample of their streams, so any other may have more messages there. Streams that are known to differ are omitted.
+    ``former_stores`` are the stores that the servers no longer use, by node. The doctor reads the last message of only
+    some streams in such a store. Each of the other streams may have more messages there than in the cluster. Streams
+    that are already known to differ are omitted.
     """
     prediction = Prediction(cluster)
     assignments = prediction.assignments or {}
@@ -270,15 +272,16 @@ def _uncompared_single_copies(cluster: Cluster, former_stores: Mapping[str, Form
     for name, (store, known_to_differ) in prediction.unused.items():
         if name not in former_stores:
             continue
-        # a negative sequence means that the last message was not read
-        unread = {
-            StreamKey(position.account, position.stream) for position in store.streams if position.last_sequence < 0
-        }
-        for key in sorted(unread.difference(known_to_differ)):
-            is_only_here = key in assignments and assignments[key].peers == (prediction.peer(name),)
-            if is_only_here:
+        for key in sorted(_streams_with_unread_end(store.streams).difference(known_to_differ)):
+            is_only_on_this_node = key in assignments and assignments[key].peers == (prediction.peer(name),)
+            if is_only_on_this_node:
                 uncompared.append(key)
     return uncompared
+
+
+def _streams_with_unread_end(positions: Iterable[Position]) -> set[StreamKey]:
+    """Return the streams whose last message was not read. Their last sequence is recorded as -1."""
+    return {StreamKey(position.account, position.stream) for position in positions if position.last_sequence < 0}
 
 
 def _change_one_node(heading: str, name: str, *changes: AnyStep) -> tuple[AnyStep, ...]:

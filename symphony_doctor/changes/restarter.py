@@ -150,18 +150,15 @@ class Restarter:
     ) -> bool:
         """Wait until a node is up, its replicas have their messages, and nothing is worse than ``before`` its restart.
 
-        Return true if it is healthy, and false if it has recovered but health errors on it remain. Those get until the
-        deadline to disappear. Raises ``RestartFailed`` if it does not recover. Stalled replicas get a new leader.
+        Return true if it is healthy, and false if it has recovered but health errors on it remain. Raises
+        ``RestartFailed`` if it does not recover. If a replica stops catching up, its stream gets a new leader.
 
         With ``is_up_enough``, replicas and findings are not awaited. ``former`` is the id of the server that must have
-        ended. With ``is_repair``, the replicas of a node that was not healthy are not awaited: they can depend on the
-        restart of another node.
+        ended. With ``is_repair``, the replicas of a node that was not healthy are not awaited, because they may recover
+        only when another node restarts too.
         """
         await asyncio.sleep(1)
-        # if other nodes must start first, the restore points are compared after the last of them
-        is_other_node_down = any(node.is_down and node.name != name for node in self.cluster.nodes)
-        if not (is_up_enough and is_other_node_down):
-            await self._require_no_deleted_data()
+        await self._check_restore_points(name, is_up_enough=is_up_enough)
 
         awaits_replicas = not is_repair or _is_healthy_and_serving(before, name)
         recovery = _Recovery(name, before, former, self.within, awaits_replicas=awaits_replicas)
@@ -169,21 +166,13 @@ class Restarter:
         why_unrecovered = ""
         async with self._session.dialogue.waiting(f"for {name}") as wait:
             async for attempt in polling.poll(every=1):
-                diagnosis = await self._session.diagnose()
-                await self._require_process(name)
-                if is_repair:
-                    diagnosis = _without_streams_of_later_restarts(diagnosis, name)
+                diagnosis = await self._diagnose_after_start(name, is_repair=is_repair)
                 why_unrecovered = recovery.assess(diagnosis, is_up_enough=is_up_enough)
                 health_error = _health_error(self._session.report, name)
                 if not why_unrecovered:
                     if not health_error:
                         return True
-                    # if the doctor could not see the streams before, errors that outlast an election count as old
-                    reveals_old_faults = recovery.has_gained_access(self.cluster) and attempt.waited > timing.ELECTION
-                    # this report lacks the errors that only the restart of another node can cure
-                    filtered_report, _ = diagnosis
-                    needs_other_nodes = not _health_error(filtered_report, name)
-                    if is_up_enough or recovery.is_over or reveals_old_faults or needs_other_nodes:
+                    if recovery.tolerates_errors(diagnosis, attempt.waited, is_up_enough=is_up_enough):
                         self.tell(f"{name} is up, but some findings on it remain")
                         return False
                 if recovery.is_over:
@@ -192,6 +181,24 @@ class Restarter:
                     await self._move_stalled_leaders(name, tried_groups)
                 wait.obstacle = why_unrecovered or health_error
         raise self._recovery_failure(name, recovery, former, why_unrecovered)
+
+    async def _check_restore_points(self, name: str, *, is_up_enough: bool) -> None:
+        """Raise ``DataDeleted`` if the restore points show that a server has deleted data after the start of ``name``.
+
+        With ``is_up_enough``, other nodes may still have to start. The comparison is then left to the last of them.
+        """
+        is_other_node_down = any(node.is_down and node.name != name for node in self.cluster.nodes)
+        if not (is_up_enough and is_other_node_down):
+            await self._require_no_deleted_data()
+
+    async def _diagnose_after_start(self, name: str, *, is_repair: bool) -> Diagnosis:
+        """Diagnose the cluster again. Raises ``RestartFailed`` if the process of the started node has exited.
+
+        With ``is_repair``, the result omits the findings that only a later restart of another node can cure.
+        """
+        diagnosis = await self._session.diagnose()
+        await self._require_process(name)
+        return _without_streams_of_later_restarts(diagnosis, name) if is_repair else diagnosis
 
     async def _require_process(self, name: str) -> None:
         """Raise ``RestartFailed`` if the process of the started node has exited."""
@@ -285,6 +292,19 @@ class _Recovery:
         """Tell whether the doctor sees the streams only since the restart. A new finding can then be an old fault."""
         return is_blind(self._cluster_before) and not is_blind(cluster)
 
+    def tolerates_errors(self, diagnosis: Diagnosis, waited_seconds: float, *, is_up_enough: bool) -> bool:
+        """Tell whether to stop waiting for a node that has recovered, although health errors on it remain.
+
+        ``diagnosis`` may omit the errors that only the restart of another node can cure. Waiting also ends if the node
+        only had to be up (``is_up_enough``), if the time is over, or if the errors are older than the restart.
+        """
+        report, cluster = diagnosis
+        # If the doctor could not see the streams before the restart, it cannot tell which errors are new. It takes
+        # those that outlast an election for old ones.
+        are_errors_old = self.has_gained_access(cluster) and waited_seconds > timing.ELECTION
+        depend_on_other_nodes = not _health_error(report, self._name)
+        return is_up_enough or self.is_over or are_errors_old or depend_on_other_nodes
+
     def failed_node(self, cluster: Cluster) -> str:
         """Return another node that has gone down since the restart; empty if none has."""
         for earlier in self._cluster_before.nodes:
@@ -304,11 +324,7 @@ class _Recovery:
         report, cluster = diagnosis
         node = cluster.node(self._name)
         now = polling.now()
-        # `is_over` ends the wait early if the signs of failure last
-        if not self._looks_hopeless(cluster):
-            self._hopeless_since = None
-        elif not self._hopeless_since:
-            self._hopeless_since = now
+        self._track_signs_of_failure(cluster, now)
 
         if still_runs(cluster, self._name, self._former_server_id):
             return "its old server still runs"
@@ -321,24 +337,26 @@ class _Recovery:
                 return new_error
         return self._why_wait_briefly(diagnosis, node, now, is_up_enough=is_up_enough)
 
+    def _track_signs_of_failure(self, cluster: Cluster, now: float) -> None:
+        """Record since when the restart looks hopeless, so that the wait can end early if that lasts."""
+        if not self._looks_hopeless(cluster):
+            self._hopeless_since = None
+        elif not self._hopeless_since:
+            self._hopeless_since = now
+
     def _why_wait_briefly(self, diagnosis: Diagnosis, node: Node, now: float, *, is_up_enough: bool) -> str:
         """Return why to wait a little longer for a node that has otherwise recovered; empty if there is no reason.
 
-        Checks may still lack evidence, or the node's pod may not be ready. Each counts only for the time of an
-        election.
+        During a leader election, some servers do not respond to the checks. The node's pod may also not be ready yet.
+        Neither reason holds for longer than an election takes.
         """
         report, cluster = diagnosis
-        # checks can lack evidence during an election, so allow time for one; but without a quorum none can end
-        live_nodes = [peer for peer in cluster.nodes if not peer.is_down]
-        if is_up_enough and len(live_nodes) < cluster.majority:
-            return ""
+        if is_up_enough and _is_majority_lost(cluster):
+            return ""  # no election can end before more nodes are started, so waiting would not help
         election_deadline = min(self._started_at + timing.ELECTION, self._deadline)
         if report.awaits_evidence and now < election_deadline:
             return "some servers do not respond yet"
-        # while this pod is not ready, its StatefulSet may not create the next pod again
-        pod = pod_of(node)
-        is_pod_unready = pod is not None and pod.is_ready is False
-        if is_pod_unready and now < self._advanced_at + timing.ELECTION:
+        if _is_pod_unready(node) and now < self._advanced_at + timing.ELECTION:
             return "its pod is not ready"
         return ""
 
@@ -367,26 +385,16 @@ class _Recovery:
     def _assess_replicas(self, cluster: Cluster) -> str:
         """Return why the replicas of the restarted node have not recovered; empty if they have, or are not awaited.
 
-        The reason names the replicas that are out of sync, or else the first loss of data since the restart. This
-        also records
-        their progress, which can extend the deadline.
+        The reason names the replicas that are out of sync, or else the first loss of data since the restart. This also
+        records how far they are behind, because progress extends the deadline.
         """
         if not self._awaits_replicas:
             return ""
         if not is_reporting(self._cluster_before, cluster, self._name):
             return "its server does not report its streams"
 
-        # under load, only two samples show whether a replica is in sync
-        previous_sample = self._previous_sample
-        self._previous_sample = cluster
-        if previous_sample is not None and isinstance(cluster.earlier, Missing):
-            cluster = with_earlier(cluster, previous_sample)
-
-        lag_by_stream = lagging(self._cluster_before, cluster, self._name)
-        if self._lagging is not None:
-            # keep only those that lagged in every sample: busy replicas are never all in sync at the same moment
-            lag_by_stream = {stream: lag for stream, lag in lag_by_stream.items() if stream in self._lagging}
-        self._lagging = lag_by_stream
+        cluster = self._pair_with_previous_sample(cluster)
+        lag_by_stream = self._track_lagging_replicas(cluster)
         backlog = _Backlog(replicas=len(lag_by_stream), messages=sum(lag_by_stream.values()))
         self._track_backlog(backlog)
 
@@ -395,6 +403,28 @@ class _Recovery:
         behind = f", behind by {plural(backlog.messages, 'message')}" if backlog.messages else ""
         stream_names = [name for _, name in lag_by_stream]
         return f"{plural(backlog.replicas, 'replica')} out of sync{behind}: {first_few(stream_names, 3)}"
+
+    def _pair_with_previous_sample(self, cluster: Cluster) -> Cluster:
+        """Remember this sample of the cluster. Return it with the previous one attached, unless it has an earlier one.
+
+        While clients write, it takes two samples to see whether a replica is in sync.
+        """
+        previous_sample = self._previous_sample
+        self._previous_sample = cluster
+        if previous_sample is not None and isinstance(cluster.earlier, Missing):
+            return with_earlier(cluster, previous_sample)
+        return cluster
+
+    def _track_lagging_replicas(self, cluster: Cluster) -> dict[StreamName, int]:
+        """Record and return how many messages each replica lacks that has been behind in every sample so far.
+
+        Busy replicas are never all in sync at the same moment. So one that was in sync once counts as recovered.
+        """
+        lag_by_stream = lagging(self._cluster_before, cluster, self._name)
+        if self._lagging is not None:
+            lag_by_stream = {stream: lag for stream, lag in lag_by_stream.items() if stream in self._lagging}
+        self._lagging = lag_by_stream
+        return lag_by_stream
 
     def _track_backlog(self, backlog: _Backlog) -> None:
         """Record progress if the lag of the node's replicas is the first measured, or smaller than ever before.
@@ -421,6 +451,18 @@ class _Recovery:
         return ""
 
 
+def _is_majority_lost(cluster: Cluster) -> bool:
+    """Tell whether so many nodes are down that the others cannot form a quorum."""
+    live_nodes = [node for node in cluster.nodes if not node.is_down]
+    return len(live_nodes) < cluster.majority
+
+
+def _is_pod_unready(node: Node) -> bool:
+    """Tell whether a node's pod is known not to be ready. Until it is, its StatefulSet may not recreate another pod."""
+    pod = pod_of(node)
+    return pod is not None and pod.is_ready is False
+
+
 def in_order(cluster: Cluster, names: Iterable[str], begun: Collection[str] = ()) -> list[str]:
     """Sort node names into the order of their restarts. Ties keep the given order.
 
@@ -442,12 +484,19 @@ def operation_for(node: Node, command: str = "") -> Operation:
     """
     if command or not node.is_down:
         return Operation.RESTART
-    # a pod that keeps failing gets its corrected template only if it is deleted
-    pod = pod_of(node)
-    is_failing_pod = pod is not None and bool(pod.namespace) and not pod.is_stopped and not node.loading
+    is_failing_pod = _is_failing_pod(node)
     if hangs(node) or runs_without_server(node) or is_failing_pod:
         return Operation.RESTART
     return Operation.START
+
+
+def _is_failing_pod(down_node: Node) -> bool:
+    """Tell whether a node that is down is a Kubernetes pod which was not stopped and is not loading its streams.
+
+    Such a pod keeps failing. It gets a corrected template only when it is deleted, so a start would not help it.
+    """
+    pod = pod_of(down_node)
+    return pod is not None and bool(pod.namespace) and not pod.is_stopped and not down_node.loading
 
 
 def _is_healthy_and_serving(diagnosis: Diagnosis, name: str) -> bool:

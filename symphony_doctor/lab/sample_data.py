@@ -140,7 +140,12 @@ async def why_unsettled(system: Client, names: frozenset[str]) -> str | None:
     meta_leaders = {(answers[name].get("meta_cluster") or {}).get("leader") for name in names}
     if len(meta_leaders) != 1 or not meta_leaders <= names:
         return f"meta leaders: {sorted(str(leader) for leader in meta_leaders)}"
-    streams = await control.streams(system, expect=count)
+    return await _stream_without_leader(system, names)
+
+
+async def _stream_without_leader(system: Client, names: frozenset[str]) -> str | None:
+    """Describe a stream for which one of the servers ``names`` knows no leader among them; ``None`` if none exists."""
+    streams = await control.streams(system, expect=len(names))
     streams_of_servers = {name: streams[name] for name in names & streams.keys()}
     for server, account, stream, detail in control.replicas_in(streams_of_servers):
         leader = (detail.get("cluster") or {}).get("leader")

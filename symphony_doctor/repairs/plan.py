@@ -25,7 +25,7 @@ from symphony_doctor.model.steps import AnyStep, Edit
 from symphony_doctor.repairs.actions.procedure import is_procedure, parameters_of
 from symphony_doctor.safety.gate import NODE_DOWN, OTHER_IDENTITY
 from symphony_doctor.safety.prediction import Prediction
-from symphony_doctor.safety.preflight import Change, preflight
+from symphony_doctor.safety.preflight import Change, Verdict, preflight
 from symphony_doctor.safety.refusal import objection, operations
 from symphony_doctor.safety.room import Room
 from symphony_doctor.sources.remote.host import split_location
@@ -73,8 +73,9 @@ def _plan_findings(
 ) -> tuple[list[_Repair], list[DeclinedStep]]:
     """Return the accepted repairs, and the root causes whose repair is refused.
 
-    A symptom is planned only if its root cause, which comes earlier in the report, is repaired at once: no step for it
-    is destructive or waits for a restart. ``extra`` are parameters from the user for all actions.
+    The report lists each root cause before its symptoms. A symptom can only be repaired once its cause is gone, so
+    it is planned only if the repair of its root cause takes effect at once. ``extra`` are parameters from the user
+    for all actions.
     """
     findings = {reported.id: reported for reported in report.findings}
     root_ids = {reported.id: _root_cause_id(reported, findings) for reported in report.findings}
@@ -99,9 +100,14 @@ def _plan_findings(
             continue
         repairs.append(_Repair(reported, root_id, steps))
         steps_of_root.setdefault(root_id, steps)
-        if not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps):
+        if _takes_effect_at_once(steps):
             repaired_at_once.add(reported.id)
     return repairs, refusals
+
+
+def _takes_effect_at_once(steps: Iterable[Step]) -> bool:
+    """Tell whether none of the steps of a repair waits for a restart or is destructive."""
+    return not any(step.waits or step.risk is Risk.DESTRUCTIVE for step in steps)
 
 
 def _root_cause_id(reported: ReportedFinding, findings: Mapping[str, ReportedFinding]) -> str:
@@ -179,9 +185,9 @@ def decline_step(planned: PlannedStep, reason: str) -> DeclinedStep:
 
 
 def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, Action]) -> dict[Step, str]:
-    """Return the scaling steps whose replicas do not fit after those of the earlier ones, each with the reason.
+    """Return the scaling steps for whose replicas the cluster has no room, each with the reason.
 
-    The buckets of Symphony get the free room first. If several steps scale one stream, the highest number counts.
+    The streams are judged one after another, and each one that fits leaves less room for the next.
     """
     scaling_steps = [step for step in steps if actions[step.action].scales]
     if not scaling_steps:
@@ -189,6 +195,21 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
     steps_by_stream = by_key(((step["account"], step["stream"]), step) for step in scaling_steps)
     room = Room.of_cluster(cluster)
 
+    shortages = {}
+    for result in preflight(room, _replica_changes(room, steps_by_stream)):
+        stream = result.change.stream
+        for step in steps_by_stream[stream.account, stream.name]:
+            if _rules_out(result, step):
+                shortages[step] = result.reason
+    return shortages
+
+
+def _replica_changes(room: Room, steps_by_stream: Mapping[tuple[str, str], Sequence[Step]]) -> list[Change]:
+    """Return the replica count that the scaling steps want for each stream, with the buckets of Symphony first.
+
+    If several steps scale one stream, the highest count wins. A stream is omitted if it already has that count, and
+    each of its replicas is on a node.
+    """
     changes = []
     for key in sorted(steps_by_stream, key=_symphony_buckets_first):
         stream = room.streams[key]
@@ -196,17 +217,16 @@ def lack_of_room(steps: Iterable[Step], cluster: Cluster, actions: Mapping[str, 
         has_replicas_without_server = replicas > len(stream.nodes)
         if replicas != stream.replicas or has_replicas_without_server:
             changes.append(Change(stream, replicas))
+    return changes
 
-    shortages = {}
-    for result in preflight(room, changes):
-        if result.fits:
-            continue
-        stream = result.change.stream
-        for step in steps_by_stream[stream.account, stream.name]:
-            # a provisional step was planned without the state of its stream, and is judged again with that state
-            if not (step.is_provisional and result.is_unknown):
-                shortages[step] = result.reason
-    return shortages
+
+def _rules_out(result: Verdict, step: Step) -> bool:
+    """Tell whether the ``result`` of the check for room forbids a scaling step.
+
+    A provisional step was planned without the state of its stream, and is checked again once that state is known. So
+    an unknown result does not forbid it yet.
+    """
+    return not result.fits and not (step.is_provisional and result.is_unknown)
 
 
 def _symphony_buckets_first(account_and_stream: tuple[str, str]) -> int:
@@ -249,28 +269,41 @@ def proposals(reported: ReportedFinding, value_of: str = "") -> list[Remedy]:
 
     1. The remedies that copy the values of the node ``value_of``, which the user has named with ``--value-of``.
     2. The remedy that rebuilds a node from its peers.
-    3. The remedies that the doctor can apply. One that the operator must choose (``is_choice``) is never a fallback.
+    3. The remedies that the doctor can apply by itself.
     """
-    # if several findings share their restarts, ``alone`` is the variant with only those that this finding needs
+    # if several findings share their restarts, ``alone`` is the variant with only the restarts that this finding needs
     remedies = [remedy.alone or remedy for remedy in reported.finding.remedies]
     chosen = [remedy for remedy in remedies if value_of in remedy.values_of]
     if chosen:
         return chosen
     if rebuild := _rebuild_of(reported):
         return [rebuild]
+    return _preferred_and_fallbacks(reported, remedies)
 
+
+def _preferred_and_fallbacks(reported: ReportedFinding, remedies: Sequence[Remedy]) -> list[Remedy]:
+    """Return the best remedy that the doctor can apply for a finding, followed by those to try if it is refused.
+
+    A remedy that the operator must choose (``is_choice``) is never a fallback. So it is also dropped if the finding
+    recommends a plain restart before it, unless the finding demands a decision from the operator in any case.
+    """
     candidates = _automatic_remedies(remedies)
     if not candidates:
         return []
     preferred = candidates[0]
     fallbacks = [remedy for remedy in candidates[1:] if not remedy.is_choice]
-    # A plain restart is not among the candidates, because it is planned separately. If the finding recommends it first,
-    # a choice would only be its fallback, and is dropped. It stays if the finding demands a decision in any case.
-    recommended = remedies[0]
-    restart_comes_first = preferred != recommended and any(step.operation for step in recommended.procedure)
-    if preferred.is_choice and restart_comes_first and not reported.finding.decision:
+    if preferred.is_choice and _follows_plain_restart(preferred, remedies) and not reported.finding.decision:
         return fallbacks
     return [preferred, *fallbacks]
+
+
+def _follows_plain_restart(candidate: Remedy, remedies: Sequence[Remedy]) -> bool:
+    """Tell whether the first of a finding's ``remedies`` restarts a node, and is not the ``candidate`` itself.
+
+    Such a restart is never a candidate, because restarts are planned separately.
+    """
+    recommended = remedies[0]
+    return candidate != recommended and any(step.operation for step in recommended.procedure)
 
 
 def _automatic_remedies(remedies: Sequence[Remedy]) -> list[Remedy]:
@@ -305,10 +338,10 @@ def repair_of(
     extra: Mapping[str, str],
     prediction: Prediction | None = None,
 ) -> tuple[Step, ...] | DeclinedStep:
-    """Return the steps of the first remedy that is accepted; no steps if the finding has no remedy to try.
+    """Try the remedies of a finding in turn, and return the steps of the first one that is accepted.
 
-    If none is accepted, return the first refusal of a remedy that names an action, else the first refusal at all.
-    ``extra`` are parameters from the user for all actions. All findings of a plan share one ``prediction``.
+    If all are refused, return one of the refusals. If the finding has no remedy to try, return no steps. ``extra``
+    are parameters from the user for all actions. All findings of a plan share one ``prediction``.
     """
     refusals: list[DeclinedStep] = []
     for remedy in proposals(reported, extra.get("value_of", "")):
@@ -321,12 +354,15 @@ def repair_of(
         if not isinstance(steps, Refusal):
             return steps
         refusals.append(decline(reported, steps.reason, remedy.action or PROCEDURE, steps.causes))
+    return _refusal_to_report(refusals) if refusals else ()
 
+
+def _refusal_to_report(refusals: Sequence[DeclinedStep]) -> DeclinedStep:
+    """Return the first refusal of a remedy that names its own action, or else the first refusal of a procedure."""
     for refusal in refusals:
-        is_of_named_action = refusal.action != PROCEDURE
-        if is_of_named_action:
+        if refusal.action != PROCEDURE:
             return refusal
-    return refusals[0] if refusals else ()
+    return refusals[0]
 
 
 def steps_of(
@@ -347,46 +383,71 @@ def steps_of(
     if action is None:
         return Refusal(f"unknown action {remedy.action}")
     prediction = prediction or Prediction(cluster)
-    if reason := prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity):
-        # a reason that stays even without the need for a quorum is about the identity of the nodes
-        is_about_identity = prediction.obstacle(needs_quorum=False, repairs_identity=action.repairs_identity)
-        causes = OTHER_IDENTITY if is_about_identity else NODE_DOWN
-        return Refusal(reason, causes)
-    if not remedy.action and (reason := _why_not_in_containers(remedy, cluster)):
-        return Refusal(reason)
-
-    parameters = dict(remedy.parameters) if remedy.action else parameters_of(remedy)
-    steps = action.plan({**extra, **parameters}, cluster)
+    steps = _plan_with_action(remedy, action, cluster, prediction, extra)
     if isinstance(steps, Refusal):
         return steps
     for step in steps:
         if reason := _why_no_access(step, remedy, cluster, repair_access):
             return Refusal(reason)
 
-    # a named action replaces the remedy's own steps, so their stops and restarts cost nothing
-    procedure = () if remedy.action else remedy.procedure
     accepted = []
     for step in steps:
         with_notes = _with_jwt_notes(step, actions.get(step.action), repair_access, cluster)
-        with_costs = _with_costs(with_notes, prediction, procedure)
+        with_costs = _with_costs_of_remedy(with_notes, remedy, prediction)
         if isinstance(with_costs, Refusal):
             return with_costs
-        if not remedy.action:
-            with_costs = replace(with_costs, parts=remedy.parts)
         accepted.append(with_costs)
     return tuple(accepted)
+
+
+def _plan_with_action(
+    remedy: Remedy, action: Action, cluster: Cluster, prediction: Prediction, extra: Mapping[str, str]
+) -> tuple[Step, ...] | Refusal:
+    """Let an action plan the steps for a remedy, unless the state of the cluster or its containers forbid that.
+
+    A remedy that names no action is a procedure, whose own steps become the parameters of the action. ``extra`` are
+    parameters from the user; those of the remedy override them.
+    """
+    if refusal := _refusal_for_cluster_state(action, prediction):
+        return refusal
+    if not remedy.action and (reason := _why_not_in_containers(remedy, cluster)):
+        return Refusal(reason)
+    parameters = dict(remedy.parameters) if remedy.action else parameters_of(remedy)
+    return action.plan({**extra, **parameters}, cluster)
+
+
+def _refusal_for_cluster_state(action: Action, prediction: Prediction) -> Refusal | None:
+    """Refuse an action if the nodes have different identities, or if it needs a quorum that is lost or at risk.
+
+    The refusal names the checks that report its cause, so that the operator knows what to repair first.
+    """
+    reason = prediction.obstacle(needs_quorum=action.needs_quorum, repairs_identity=action.repairs_identity)
+    if not reason:
+        return None
+    # if the action would be refused even without needing a quorum, the cause is the identity of the nodes
+    is_about_identity = prediction.obstacle(needs_quorum=False, repairs_identity=action.repairs_identity)
+    return Refusal(reason, OTHER_IDENTITY if is_about_identity else NODE_DOWN)
+
+
+def _with_costs_of_remedy(step: Step, remedy: Remedy, prediction: Prediction) -> Step | Refusal:
+    """Add to a step what its stops and restarts cost, or refuse it if one of them endangers data.
+
+    If the remedy names an action, that action runs instead of the remedy's own steps, so these cost nothing. Otherwise
+    the step executes the remedy's procedure, and gets its costs and its parts.
+    """
+    if remedy.action:
+        return _with_costs(step, prediction, ())
+    with_costs = _with_costs(step, prediction, remedy.procedure)
+    if isinstance(with_costs, Refusal):
+        return with_costs
+    return replace(with_costs, parts=remedy.parts)
 
 
 def _why_no_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
     """Return why the doctor cannot reach the files, the account or the services of a step; empty if it can."""
     if step.access is None:
         # a step without a NATS login works on files
-        edited_node = dict(step.parameters).get("node")
-        source_node = dict(remedy.parameters).get("from")
-        for name in (edited_node, source_node):
-            if name is not None and not repair_access.has_files(name):
-                return _why_files_unreachable(name, cluster)
-        if reason := _why_file_unchangeable(step, cluster):
+        if reason := _why_no_file_access(step, remedy, cluster, repair_access):
             return reason
     elif not repair_access.can_log_in(step.access.account, cluster):
         return missing_credentials(step.access.account, cluster)
@@ -394,6 +455,16 @@ def _why_no_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: 
     # ``shells`` has only the nodes that the doctor may stop and start
     uncontrolled = [name for name in step.stops if name not in repair_access.shells]
     return _why_cannot_stop(uncontrolled, repair_access) if uncontrolled else ""
+
+
+def _why_no_file_access(step: Step, remedy: Remedy, cluster: Cluster, repair_access: RepairAccess) -> str:
+    """Return why the doctor cannot change the file of a step, or read the node that it copies from; empty if it can."""
+    edited_node = dict(step.parameters).get("node")
+    source_node = dict(remedy.parameters).get("from")
+    for name in (edited_node, source_node):
+        if name is not None and not repair_access.has_files(name):
+            return _why_files_unreachable(name, cluster)
+    return _why_file_unchangeable(step, cluster)
 
 
 def _with_jwt_notes(step: Step, action: Action | None, repair_access: RepairAccess, cluster: Cluster) -> Step:

@@ -181,23 +181,31 @@ class Assignments:
     def _unassigned_on(self, node: Node) -> list[StreamKey]:
         """Return the streams on a node's disk that the meta group will not know after the node's next start.
 
-        A healthy server with a meta leader has finished its recovery. Its candidates are the streams that it has not
-        loaded, or runs without a Raft group. On any other node, they are those that its own meta log lacks. A candidate
-        counts if the cluster has no assignment for it. If the assignments are unknown, none counts.
+        The result is empty if the assignments of the meta group are unknown.
         """
         if not will_be_clustered(node, self._cluster) or has_unusable_system_account(node):
             return []  # the node will run without a meta group, or will not start at all
         if node.name in self._nodes_with_new_meta_group:
             # a new meta group knows no stream at all
             return [] if self.assignments is None else list(held_streams(node))
+        candidates = self._possibly_unassigned_on(node)
+        if not candidates or self.assignments is None:
+            return []
+        return [key for key in candidates if key not in self.assignments]
+
+    def _possibly_unassigned_on(self, node: Node) -> list[StreamKey]:
+        """Return the streams for which the node's own state suggests that the meta group has no assignment.
+
+        A healthy server with a meta leader has finished its recovery. So a stream is suspect if that server has not
+        loaded it, or runs it without a Raft group. On any other node, a stream is suspect if the node's meta log lacks
+        it. Directories of unknown accounts are ignored.
+        """
         has_recovered = bool(meta_leader(node)) and is_healthy(node)
         stored = self._unloaded_on(node) if has_recovered else self._missing_from_meta_log(node)
         candidates = [key for key in stored if not self._is_unknown_account(key.account)]
         if has_recovered:
             candidates.extend(self._without_raft_group(node))
-        if not candidates or self.assignments is None:
-            return []
-        return [key for key in candidates if key not in self.assignments]
+        return candidates
 
     def _without_raft_group(self, node: Node) -> Iterator[StreamKey]:
         """Yield the file streams that a server reports without a Raft group, which may therefore be unassigned."""

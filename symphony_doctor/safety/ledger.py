@@ -175,17 +175,23 @@ def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
     """
     reached = []
     for tier_name, tier in _tiers(account_info).items():
-        # the limit of a tier, such as R3, is for one replica (jetstream.go, wouldExceedLimits)
-        replicas = int(tier_name[1:]) if tier_name[1:].isdigit() else 1
-        limits = tier.get("limits") or {}
         in_tier = f" in tier {tier_name}" if tier_name else ""
-        for kind in ("storage", "memory"):
-            used = tier.get(kind, 0)
-            limit = limits.get(f"max_{kind}", -1) * replicas
-            is_limited = limit >= 0
-            if is_limited and used >= limit and used > 0:
-                reached.append(f"the {kind} limit of the account{in_tier}")
+        full_kinds = [kind for kind in ("storage", "memory") if _is_tier_full(tier_name, tier, kind)]
+        reached.extend(f"the {kind} limit of the account{in_tier}" for kind in full_kinds)
     return tuple(reached)
+
+
+def _is_tier_full(tier_name: str, tier: Mapping[str, Any], kind: str) -> bool:
+    """Tell whether a tier of an account uses all of its ``kind`` of space: "storage" or "memory".
+
+    The limit of a tier is for one replica, so tier R3 with a limit of 1 GB is full at 3 GB (jetstream.go,
+    wouldExceedLimits). A negative limit means that there is none. An unused tier is never full.
+    """
+    replicas = int(tier_name[1:]) if tier_name[1:].isdigit() else 1
+    limits = tier.get("limits") or {}
+    used: int = tier.get(kind, 0)
+    limit: int = limits.get(f"max_{kind}", -1) * replicas
+    return limit >= 0 and used >= limit and used > 0
 
 
 def full_servers(varz: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
@@ -242,11 +248,12 @@ def compare(
 ) -> list[Difference]:
     """Return how streams differ from their ``record`` of before a change, and how their replicas differ.
 
-    ``earlier`` and ``later`` are both readings from after the change: two are needed while clients write. ``later``
-    began after ``earlier`` was complete, or is the same reading. A stream needs the same leader in both.
+    While clients write, one reading cannot show whether a replica lacks messages. So there are two readings from
+    after the change: ``later`` began when ``earlier`` was complete. They may also be the same reading.
 
-    ``replicas`` are the planned replica counts by stream. With ``allows_deletion``, a missing or recreated stream or
-    consumer is attributed to a client, because the change cannot delete any.
+    ``replicas`` are the planned replica counts by stream. ``allows_deletion`` means that the change cannot delete
+    streams or consumers. If one is missing or was recreated, a client must have done that, so it is not a
+    difference.
     """
     differences: list[Difference] = []
     for recorded in record.streams:
@@ -255,10 +262,8 @@ def compare(
             if not allows_deletion:
                 differences.append(Difference(Kind.MISSING, name, f"stream {name} is missing"))
             continue
-        earlier_copy = earlier.leader(name)
-        leader_copy = later.leader(name)
-        if earlier_copy is None or leader_copy is None or earlier_copy.leader != leader_copy.leader:
-            # without the same leader in both readings, nothing can be compared
+        leader_copy = _copy_of_stable_leader(name, earlier, later)
+        if leader_copy is None:
             differences.append(Difference(Kind.UNKNOWN, name, f"stream {name} has no leader"))
             continue
         is_recreated_by_client = allows_deletion and _is_recreated(recorded, leader_copy)
@@ -271,6 +276,15 @@ def compare(
         if later.has_followers:
             differences += _compare_followers(recorded, leader_copy, earlier.copies[name], later.copies[name])
     return differences
+
+
+def _copy_of_stable_leader(stream: str, earlier: Reading, later: Reading) -> StreamCopy | None:
+    """Return the later report of a stream's leader; ``None`` unless the same server leads it in both readings."""
+    earlier_copy = earlier.leader(stream)
+    later_copy = later.leader(stream)
+    if earlier_copy is None or later_copy is None or earlier_copy.leader != later_copy.leader:
+        return None
+    return later_copy
 
 
 def _is_recreated(before: StreamCopy | ConsumerCopy, now: StreamCopy | ConsumerCopy) -> bool:
@@ -365,16 +379,9 @@ def _compare_followers(
         if server not in earlier or server not in later:
             yield Difference(Kind.UNKNOWN, name, f"{server} does not report its replica of stream {name}", server)
             continue
-        compared_servers = (server, current.leader)
-        # each server removes expired messages by its own timer, so only the messages that have not expired are compared
-        first_unexpired = max(later[member].expired_below for member in compared_servers)
-        later_replicas = {member: later[member].on(member, since=first_unexpired) for member in compared_servers}
-        earlier_replicas = {member: earlier[member].on(member, since=first_unexpired) for member in compared_servers}
-        # by default, a comparison assumes that messages can be removed in any way. That is needed here, because a
-        # scaling can change the retention between two readings
-        comparison = Comparison(later_replicas, earlier_replicas)
-        follower = later_replicas[server]
-        leader = later_replicas[current.leader]
+        comparison = _compare_unexpired_messages((server, current.leader), earlier, later)
+        follower = comparison.copies[server]
+        leader = comparison.copies[current.leader]
         text = (
             f"stream {name} has {_describe_contents(follower)} on {server}, "
             f"but {_describe_contents(leader)} on its leader {current.leader}"
@@ -384,6 +391,21 @@ def _compare_followers(
             yield Difference(Kind.MESSAGES, name, text, server=server, leader_lacks=is_leader)
         if _leader_lacks_messages(comparison, follower, leader, recorded):
             yield Difference(Kind.MESSAGES, name, text, server=current.leader, leader_lacks=True)
+
+
+def _compare_unexpired_messages(
+    servers: tuple[str, str], earlier: Mapping[str, StreamCopy], later: Mapping[str, StreamCopy]
+) -> Comparison:
+    """Return the comparison of a stream's replicas on two servers, from an ``earlier`` and a ``later`` reading.
+
+    Each server removes expired messages by its own timer, so only messages that have expired on neither are compared.
+    The stream's retention policy is not passed on, because a scaling can change it between the readings. The comparison
+    then allows for any kind of removal.
+    """
+    first_unexpired = max(later[server].expired_below for server in servers)
+    later_replicas = {server: later[server].on(server, since=first_unexpired) for server in servers}
+    earlier_replicas = {server: earlier[server].on(server, since=first_unexpired) for server in servers}
+    return Comparison(later_replicas, earlier_replicas)
 
 
 def _follower_lacks_messages(comparison: Comparison, follower: Copy, leader: Copy) -> bool:
@@ -458,6 +480,8 @@ def _compare_consumers(
         if changed := _changed_consumer_settings(stream, recorded, leader_copy, stream_replicas):
             text = f"the configuration of {consumer_label} differs in {', '.join(changed)}"
             yield Difference(Kind.CONFIGURATION, stream.name, text, consumer=recorded.name)
+        # Compare the position on each server with the record, and with the leader's position at the earlier reading.
+        # If the leader gave no earlier report, only the record counts.
         leader = leader_copy.leader
         earlier_copy_by_server = earlier_by_consumer.get(recorded.name, {})
         earlier_leader_copy = earlier_copy_by_server.get(leader, recorded)

@@ -124,8 +124,7 @@ def store_in_use(node: Node) -> str:
 def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
     """Yield store_dir if the server runs with one, and the node's nats.config no longer has it.
 
-    The next start would then use the default store in the temporary directory, without the node's data. That the file
-    had it shows in the files of other nodes, or in an edit since the start.
+    The next start would then use the default store in the temporary directory, without the node's data.
     """
     config = node.configured(STORE_DIR, "store_dir")
     jetstream_block = config.value.jetstream if isinstance(config, Seen) else None
@@ -134,13 +133,22 @@ def _dropped_store_dir(cluster: Cluster, node: Node) -> Iterator[SeparatingSetti
     store = store_in_use(node)
     if not store or store.endswith(_DEFAULT_STORE):
         return
-    configs = [other.nats_config.value for other in cluster.nodes if isinstance(other.nats_config, Seen)]
-    is_edited = option_for(node, STORE_DIR) is None and is_written_since_start(cluster, node, "nats.config")
-    is_set_on_other_node = any(other.jetstream and other.jetstream.store_dir for other in configs)
-    if is_edited or is_set_on_other_node:
+    if _file_had_store_dir(cluster, node):
         yield SeparatingSetting(
             STORE_DIR, running=store.removesuffix("/jetstream"), written="not set", where=jetstream_block.where
         )
+
+
+def _file_had_store_dir(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a server seems to have taken its store_dir from a line that its nats.config no longer has.
+
+    One sign is that no command-line option sets store_dir, and the file was edited after the start. The other sign is
+    that the files of other nodes have the setting.
+    """
+    configs = [other.nats_config.value for other in cluster.nodes if isinstance(other.nats_config, Seen)]
+    is_edited = option_for(node, STORE_DIR) is None and is_written_since_start(cluster, node, "nats.config")
+    is_set_on_other_node = any(other.jetstream and other.jetstream.store_dir for other in configs)
+    return is_edited or is_set_on_other_node
 
 
 def _dropped_tls(cluster: Cluster, node: Node) -> Iterator[SeparatingSetting]:
@@ -164,10 +172,9 @@ def route_tls_key(node: Node) -> str:
 
 
 def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, ...]:
-    """Return the names, the identity and the route TLS in nats.config that differ from those of the running server.
+    """Return the edits in a running node's nats.config that would separate it from the cluster at its next start.
 
-    Only a running member of a cluster counts, and only a file that was written after the server loaded it. A new server
-    name does not count if the present one is unusable, because that edit is a repair.
+    These are changes of its names, its identity or its route TLS, compared with the values that its server runs with.
     """
     if cluster.size == 1 or not node.is_up or not isinstance(node.nats_config, Seen):
         return ()
@@ -175,16 +182,19 @@ def _changed_settings(cluster: Cluster, node: Node) -> tuple[SeparatingSetting, 
     if not isinstance(node.server, Seen):
         # without the server's report, only the names in its greeting can be compared
         return tuple(_separating_differences(config, running=_names_to_keep(cluster, node), other_files=[]))
-    server = node.server.value
     if file_state(node) not in {FileState.CHANGED, FileState.NEWER}:
-        return ()
-    running_values = _settings_to_keep(cluster, node, server)
-    other_files = [
+        return ()  # nothing shows that the file was written after the server loaded it
+    running_values = _settings_to_keep(cluster, node, node.server.value)
+    return tuple(_separating_differences(config, running_values, _settings_of_other_nodes(cluster, node)))
+
+
+def _settings_of_other_nodes(cluster: Cluster, node: Node) -> list[dict[str, Located[str]]]:
+    """Return the settings by key for each other node whose nats.config was read."""
+    return [
         dict(written_values(other.nats_config.value))
         for other in cluster.nodes
         if other is not node and isinstance(other.nats_config, Seen)
     ]
-    return tuple(_separating_differences(config, running_values, other_files))
 
 
 def _names_to_keep(cluster: Cluster, node: Node) -> dict[str, str]:
@@ -231,20 +241,25 @@ def _separating_differences(
 ) -> Iterator[SeparatingSetting]:
     """Yield the settings of a nats.config that differ from their ``running`` values, and so separate the node.
 
-    ``other_files`` are the settings in the files of the other nodes, as far as they were read. If none of those keeps
-    the running value, the change applies to the whole cluster. That is allowed, except for server and cluster names.
+    ``other_files`` are the settings in the files of the other nodes, as far as they were read. A change that was
+    made on all nodes separates none of them. But the server name and the cluster name must never change.
     """
     for key, written in dict(written_values(config)).items():
         running_value = running.get(key)
         if not running_value or running_value == written.value:
             continue
-        # Symphony uses the TLS of the client port for routes too, so this file alone does not prove a change
+        # Symphony also uses the TLS of the client port for routes. So a file without a TLS block for routes does not
+        # prove a change, unless it can be compared with the files of other nodes.
         if key == ROUTE_TLS and config.has_client_tls and not other_files:
             continue
-        is_kept_elsewhere = any(key in file and file[key].value == running_value for file in other_files)
-        is_changed_everywhere = bool(other_files) and not is_kept_elsewhere
-        if key in _UNCHANGEABLE_KEYS or not is_changed_everywhere:
+        if key in _UNCHANGEABLE_KEYS or not _is_changed_everywhere(key, running_value, other_files):
             yield SeparatingSetting(key, running=running_value, written=written.value, where=written.where)
+
+
+def _is_changed_everywhere(key: str, running_value: str, other_files: list[dict[str, Located[str]]]) -> bool:
+    """Tell whether files of other nodes were read, and none of them still has the running value of a setting."""
+    is_kept_elsewhere = any(key in file and file[key].value == running_value for file in other_files)
+    return bool(other_files) and not is_kept_elsewhere
 
 
 def _membership_settings(node: Node) -> dict[str, str]:

@@ -92,11 +92,15 @@ def runs_with_other_store(node: Node) -> bool:
         return False
     if not node.jetstream.value.enabled or not is_healthy(node):
         return False
-    loaded_accounts = node.accounts.value - _untrusted_accounts(node)
-    # a key without a name stands for streams that were not listed in time
-    stored = {key for key in stream_directories(node) if key.name and key.account in loaded_accounts}
+    stored = _stored_streams_of(node, accounts=node.accounts.value - _untrusted_accounts(node))
     served = {StreamKey(state.account, state.config.name) for state in node.jetstream.value.streams}
     return len(stored) >= _MIN_MISSING_STREAMS and stored.isdisjoint(served)
+
+
+def _stored_streams_of(node: Node, accounts: frozenset[str]) -> set[StreamKey]:
+    """Return the streams of some accounts in the store that a node's nats.config names."""
+    # a key without a name stands for streams that were not listed in time
+    return {key for key in stream_directories(node) if key.name and key.account in accounts}
 
 
 def _untrusted_accounts(node: Node) -> set[str]:
@@ -148,12 +152,7 @@ def store_change(node: Node) -> tuple[str, str] | None:
     if not isinstance(node.nats_config, Seen):
         return None
     if not isinstance(node.jetstream, Seen):
-        is_running = node.is_up or node.has_process
-        # a running server is assumed to use the configured store, unless that is absent: a start creates the store
-        is_store_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
-        if is_running and not is_store_absent:
-            return None
-        return _store_change_from_disk(node)
+        return None if _seems_to_use_configured_store(node) else _store_change_from_disk(node)
     used_path = node.jetstream.value.store_dir
     jetstream_block = node.nats_config.value.jetstream
     if not used_path or jetstream_block is None or jetstream_block.store_dir is None:
@@ -163,6 +162,16 @@ def store_change(node: Node) -> tuple[str, str] | None:
     if _is_same_path(used_path, configured_path):
         return _moved_store(node)
     return used_path, configured_path
+
+
+def _seems_to_use_configured_store(node: Node) -> bool:
+    """Tell whether a server that does not report its store can be assumed to run with the one in its nats.config.
+
+    A server creates its store when it starts. So if the configured store is absent, the server uses another one.
+    """
+    is_running = node.is_up or node.has_process
+    is_store_absent = isinstance(node.stream_directories, Missing) and node.stream_directories.is_absence
+    return is_running and not is_store_absent
 
 
 def _is_same_path(used: str, configured: str) -> bool:
@@ -215,14 +224,7 @@ def _served_file_streams(node: Node) -> dict[StreamKey, StreamState]:
 
 
 def has_vanished_store(node: Node) -> bool:
-    """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere.
-
-    The empty path must match the one that the server uses, and there must be proof that it should have files:
-
-    - In the directory of a real process or pod: the server is clustered, or reports a file stream.
-    - In any directory, which may be a mere copy: the store itself was read, and the server reports several file
-      streams.
-    """
+    """Tell whether the store that a running server uses is missing or empty, and was not found elsewhere."""
     store = node.store
     if not is_store_empty(node) or not node.is_up:
         return False
@@ -233,16 +235,29 @@ def has_vanished_store(node: Node) -> bool:
     path_in_use = store_in_use(node)
     if not path_in_use or not have_same_ending(_normalize_path(path_in_use), _normalize_path(store.where)):
         return False  # the server may use another directory than the empty one
+    return _should_have_store_files(node)
+
+
+def _should_have_store_files(node: Node) -> bool:
+    """Tell whether there is proof that the store which the doctor has read for a running node should not be empty.
+
+    If the doctor has read the directory of the real process or pod, any file that the server keeps is proof. But other
+    directories may be mere copies of the configuration. There, the store must exist, and the server must report
+    several file streams.
+    """
     is_original_directory = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+    if is_original_directory and _keeps_files(node):
+        return True
+    if not isinstance(node.jetstream, Seen) or not isinstance(node.store, Seen):
+        return False
+    return len(_served_file_streams(node)) >= _MIN_MISSING_STREAMS
+
+
+def _keeps_files(node: Node) -> bool:
+    """Tell whether a running server has a file stream or is clustered; the meta group always has a directory."""
     if isinstance(node.jetstream, Seen):
-        served_count = len(_served_file_streams(node))
-        should_have_files = node.jetstream.value.meta is not None or served_count > 0
-        if is_original_directory and should_have_files:
-            return True
-        return isinstance(store, Seen) and served_count >= _MIN_MISSING_STREAMS
-    # a server in a cluster creates the directory of the meta group when it starts
-    is_clustered = isinstance(node.nats_config, Seen) and node.nats_config.value.cluster is not None
-    return is_original_directory and is_clustered
+        return node.jetstream.value.meta is not None or bool(_served_file_streams(node))
+    return isinstance(node.nats_config, Seen) and node.nats_config.value.cluster is not None
 
 
 def have_same_ending(path: str, other_path: str) -> bool:

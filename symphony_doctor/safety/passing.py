@@ -39,25 +39,38 @@ def seconds_to_wait(
     cluster = gate.cluster
     effects = gate.stopping(names)
     is_stop = operation is not Operation.START
-    has_one_sample = isinstance(cluster.earlier, Missing)
-    if is_stop and has_one_sample and Copies(cluster).doubtful:
-        # the replicas of a stream seem to differ, and a restart can give the lead to one that lacks messages
+    if is_stop and _has_unconfirmed_differences(cluster):
         return math.inf
-    # a permission is not final if it accepts unknown risks: the next sample can turn them into known ones
-    is_permitted_for_good = not accepted_risks.unknown and not gate.without_consent(names, operation, accepted_risks)
-    if is_permitted_for_good:
+    if _is_finally_permitted(gate, names, operation, accepted_risks):
         return 0.0
     if effects.needs_second_sample:
         return math.inf  # replicas were behind in the only sample, as they always are on a busy stream
     if is_stop and any(stream.behind for stream in effects.unavailable):
         return _CATCH_UP_SECONDS  # a stream would be unavailable, and has replicas that can still catch up
-    # one request to a server that has responded before can fail
-    has_missed_response = any(
-        node.is_up and node.name in reporting and isinstance(node.jetstream, Missing) for node in cluster.nodes
-    )
-    if has_missed_response or _is_electing(cluster, gate.objections(names, operation), effects):
+    if _has_missed_response(cluster, reporting) or _is_electing(cluster, gate.objections(names, operation), effects):
         return elections
     return 0.0
+
+
+def _has_unconfirmed_differences(cluster: Cluster) -> bool:
+    """Tell whether the replicas of a stream seem to differ, and there is no second sample yet to confirm that.
+
+    If they do differ, a restart can give the lead to a replica that lacks messages.
+    """
+    return isinstance(cluster.earlier, Missing) and bool(Copies(cluster).doubtful)
+
+
+def _is_finally_permitted(gate: Gate, names: Sequence[str], operation: Operation, accepted_risks: Consent) -> bool:
+    """Tell whether the gate permits an operation, and the operator has not accepted unknown risks.
+
+    A permission that includes unknown risks is not final, because the next sample can turn them into known ones.
+    """
+    return not accepted_risks.unknown and not gate.without_consent(names, operation, accepted_risks)
+
+
+def _has_missed_response(cluster: Cluster, reporting: Collection[str]) -> bool:
+    """Tell whether a running node that has listed its streams before (``reporting``) failed to do so this time."""
+    return any(node.is_up and node.name in reporting and isinstance(node.jetstream, Missing) for node in cluster.nodes)
 
 
 def _is_electing(cluster: Cluster, refusals: Iterable[Objection], effects: Stopping) -> bool:
@@ -66,10 +79,7 @@ def _is_electing(cluster: Cluster, refusals: Iterable[Objection], effects: Stopp
     That holds if a leader changed while the servers were queried. It also holds if all nodes respond, a refusal
     concerns replicas or unknown effects, and a stream or a consumer lacks its leader or a current replica.
     """
-    has_leader_changed = any(
-        isinstance(node.jetstream, Missing) and node.jetstream.reason in _LEADER_CHANGES for node in cluster.nodes
-    )
-    if has_leader_changed:
+    if _has_leader_changed(cluster):
         return True
     has_transient_refusal = any(refusal.ground in _TRANSIENT_GROUNDS for refusal in refusals)
     all_nodes_report = all(node.is_up and isinstance(node.jetstream, Seen) for node in cluster.nodes)
@@ -77,9 +87,21 @@ def _is_electing(cluster: Cluster, refusals: Iterable[Objection], effects: Stopp
         return False
     if effects.consumers:
         return True  # these consumers lack a replica, although all nodes are up
+    return _has_unsettled_stream(cluster)
+
+
+def _has_leader_changed(cluster: Cluster) -> bool:
+    """Tell whether the report of a node is missing because a leader changed while the servers were queried."""
+    return any(
+        isinstance(node.jetstream, Missing) and node.jetstream.reason in _LEADER_CHANGES for node in cluster.nodes
+    )
+
+
+def _has_unsettled_stream(cluster: Cluster) -> bool:
+    """Tell whether some stream is not reported by a leader, or has a replica that is not current."""
     for stream in cluster.streams:
         if not stream.by_leader or stream.state is None:
-            return True  # no leader reports the stream
+            return True
         if not all(replica.current for replica in stream.state.replicas):
             return True
     return False

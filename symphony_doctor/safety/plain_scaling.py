@@ -89,9 +89,8 @@ class PlainScaling:
     def _hazard_of_scaling_up(self, stream: Stream, state: StreamState, step: ScaleStream) -> str:
         """Return what can go wrong if one plain request adds replicas to a stream; empty if nothing can.
 
-        ``step.had`` is the replica count before. Each precaution that the doctor would take on one of the server
-        versions is a hazard: scaling in stages, scaling the consumers separately, a second update, and comparing the
-        replicas afterwards.
+        ``step.had`` is the replica count before. The present replicas must be current, and none of the NATS versions in
+        the cluster may have a known flaw for this scaling.
         """
         for replica in state.replicas:
             # if the step begins at one replica, a follower that is behind now will have been dropped by then
@@ -99,18 +98,30 @@ class PlainScaling:
             if replica.offline or stays_behind:
                 return "a replica that is not current can leave the stream without a quorum"
         for version in self._versions:
-            on_version = f"on NATS {version}" if version else "on old versions of NATS"
-            if stages(api_config(stream.config), api_state(state), version, step.had, step.replicas):
-                return f"an empty replica can become the leader {on_version}"
-            if needs_pins(version) and step.had == 1 and state.consumers:
-                return f"a consumer can lose its position {on_version}"
-            if needs_second_update(version, step.had, step.replicas):
-                return f"a new replica can leave servers unhealthy when it leads {on_version}"
-            if can_skip_messages(version, step.had) and state.last_sequence:
-                return f"a new replica can skip messages {on_version}"
-            is_used_queue = setting(stream.config, "retention") == "workqueue" and state.last_sequence
-            if is_used_queue and version in UNPROPOSED_REMOVALS:
-                return f"a new replica can keep acknowledged messages {on_version}"
+            if hazard := self._hazard_on_version(version, stream, state, step):
+                return hazard
+        return ""
+
+    @staticmethod
+    def _hazard_on_version(version: str, stream: Stream, state: StreamState, step: ScaleStream) -> str:
+        """Return what can go wrong on one NATS version if a plain request adds replicas; empty if nothing can.
+
+        When the doctor scales a stream itself, it takes a precaution against each known flaw: it scales in stages,
+        scales the consumers separately, sends a second update, or compares the replicas. A plain request does none of
+        that. ``version`` is empty if it is unknown, and ``step.had`` is the replica count before.
+        """
+        on_version = f"on NATS {version}" if version else "on old versions of NATS"
+        if stages(api_config(stream.config), api_state(state), version, step.had, step.replicas):
+            return f"an empty replica can become the leader {on_version}"
+        if needs_pins(version) and step.had == 1 and state.consumers:
+            return f"a consumer can lose its position {on_version}"
+        if needs_second_update(version, step.had, step.replicas):
+            return f"a new replica can leave servers unhealthy when it leads {on_version}"
+        has_had_messages = bool(state.last_sequence)
+        if can_skip_messages(version, step.had) and has_had_messages:
+            return f"a new replica can skip messages {on_version}"
+        if setting(stream.config, "retention") == "workqueue" and has_had_messages and version in UNPROPOSED_REMOVALS:
+            return f"a new replica can keep acknowledged messages {on_version}"
         return ""
 
     def _hazard_of_scaling_down(self, stream: Stream, step: ScaleStream) -> str:
@@ -123,15 +134,24 @@ class PlainScaling:
         if stream.config.sources and shrinks_to_one:
             return "the stream can skip messages of its sources"
         can_move_consumers = step.replicas < step.had and not all(map(is_staged, self._versions))
-        if not can_move_consumers and not step.is_temporary:
-            return ""
+        if can_move_consumers or step.is_temporary:
+            return self._hazard_to_consumers(stream, step, can_be_moved=can_move_consumers)
+        return ""
+
+    def _hazard_to_consumers(self, stream: Stream, step: ScaleStream, *, can_be_moved: bool) -> str:
+        """Return how scaling a stream down can harm its consumers; empty if all of them are known and none is harmed.
+
+        A consumer loses the replicas that the stream no longer has, and does not get them back when a temporary step is
+        reversed. With ``can_be_moved``, the server may put a consumer with one replica on another node.
+        """
         consumers = self._consumers.get((stream.account, stream.name), [])
-        if stream.state is not None and len(consumers) < stream.state.consumers:
+        are_some_unreported = stream.state is not None and len(consumers) < stream.state.consumers
+        if are_some_unreported:
             return "nothing checks that the consumers keep their replicas"
         for consumer in consumers:
             if step.is_temporary and consumer.num_replicas > step.replicas:
                 return "a consumer does not get its replicas back"
-            if can_move_consumers and consumer.is_durable and consumer_replicas(consumer, stream.config) == 1:
+            if can_be_moved and consumer.is_durable and consumer_replicas(consumer, stream.config) == 1:
                 return "a consumer with one replica can forget its unacknowledged messages"
         return ""
 

@@ -135,29 +135,39 @@ class Prediction(WholeCopies):
     def _forecast(self, operation: Operation, names: tuple[str, ...]) -> Forecast:
         """Compute the losses of an operation on some nodes, without the cache. A stop destroys nothing on disk.
 
-        Each start or restart has the dangers of its node. A start without a meta leader has one more: nodes with
-        empty
-        stores can form a majority, and then all streams of the nodes with data (``self.holders``) are lost.
+        Each start or restart has the dangers of its own node. A start without a meta leader has one more danger: nodes
+        with empty stores can form a majority, and outvote the nodes that have the data.
         """
         if operation in {Operation.REMOVE, Operation.REPLACE}:
             return self._removal_forecast(names)
+        if operation not in {Operation.START, Operation.RESTART}:
+            return Forecast((), ())
+        forecast = self._start_forecast(names)
+        if operation is Operation.RESTART or self._has_meta_leader:
+            return forecast
+        return Forecast(
+            (*forecast.losses, *self._empty_majority_losses(names)), (*forecast.unknown, *self._unknown_majority(names))
+        )
+
+    def _start_forecast(self, names: tuple[str, ...]) -> Forecast:
+        """Return what each of the named nodes loses at its next start, because of its own files and settings."""
         losses: list[Loss] = []
         unknown: list[tuple[str, Missing]] = []
-        if operation in {Operation.START, Operation.RESTART}:
-            for name in names:
-                losses.extend(self._start_losses(name))
-                second_copies = self._second_copies(name)
-                if isinstance(second_copies, Missing):
-                    unknown.append((name, second_copies))
-                elif second_copies:
-                    losses.append(Loss(name, Danger.SECOND_COPY, second_copies))
-        if operation is Operation.START and not self._has_meta_leader:
-            for name in names:
-                if name in self.empty_majority:
-                    streams = held_by(self._cluster, *self.holders)
-                    losses.append(Loss(name, Danger.EMPTY_MAJORITY, tuple(sorted(streams))))
-            unknown.extend(self._unknown_majority(names))
+        for name in names:
+            losses.extend(self._start_losses(name))
+            second_copies = self._second_copies(name)
+            if isinstance(second_copies, Missing):
+                unknown.append((name, second_copies))
+            elif second_copies:
+                losses.append(Loss(name, Danger.SECOND_COPY, second_copies))
         return Forecast(tuple(losses), tuple(unknown))
+
+    def _empty_majority_losses(self, starting: Iterable[str]) -> Iterator[Loss]:
+        """Yield the loss of all streams for each starting node that belongs to a majority with empty stores."""
+        for name in starting:
+            if name in self.empty_majority:
+                streams = held_by(self._cluster, *self.holders)
+                yield Loss(name, Danger.EMPTY_MAJORITY, tuple(sorted(streams)))
 
     def _removal_forecast(self, names: tuple[str, ...]) -> Forecast:
         """Return for each named node the streams that lose their last complete copy if all these nodes are removed.
@@ -189,8 +199,10 @@ class Prediction(WholeCopies):
             return f"the files of {nodes} have another identity than the data. Restore these files first"
         if not repairs_identity and self._differing_identity:
             return f"{self._differing_identity} differ between the nodes. Repair the identity first"
-        if not needs_quorum:
-            return ""
+        return self._why_quorum_is_unsafe() if needs_quorum else ""
+
+    def _why_quorum_is_unsafe(self) -> str:
+        """Return a reason if the quorum is lost, or if nodes are missing and one more failure would lose it."""
         size = self._cluster.size
         majority = self._cluster.majority
         nodes_up = [node for node in self._cluster.nodes if node.is_up]
@@ -240,7 +252,8 @@ class Prediction(WholeCopies):
     def _start_losses(self, name: str) -> Iterator[Loss]:
         """Yield a loss for each danger of the next start of the named node, except second copies. See ``Danger``.
 
-        A loss that concerns the whole node lists no streams. A vanished store takes the place of missing stream files.
+        A loss that concerns the whole node lists no streams. If the whole store is gone, the streams whose files are
+        missing are not reported separately.
         """
         node = self._cluster.node(name)
         if node is not None:
@@ -251,11 +264,11 @@ class Prediction(WholeCopies):
             yield Loss(name, Danger.STORE_CHANGE, ())
         if self.renamed.get(name):
             yield Loss(name, Danger.RENAME, self.renamed[name])
-        # the node has lost a disk with only copies. If empty nodes are a majority, _forecast reports that instead
+        # The node has lost a disk that had the only copies of some streams. If the empty nodes are a majority, all
+        # streams are in danger, which is reported separately.
         if name in self.emptied and name not in self.empty_majority:
             yield Loss(name, Danger.LAST_COPY, self.emptied[name])
-        has_vanished = node is not None and has_vanished_store(node)
-        if has_vanished or name in stopped_beside_vanished(self._cluster):
+        if self._is_store_gone(name, node):
             yield Loss(name, Danger.STORE_GONE, ())
         elif name in self.files_gone:
             yield Loss(name, Danger.FILES_GONE, self.files_gone[name])
@@ -263,6 +276,11 @@ class Prediction(WholeCopies):
             yield Loss(name, Danger.OTHER_HISTORY, contested)
         if name in self.separated:
             yield Loss(name, Danger.SEPARATION, ())
+
+    def _is_store_gone(self, name: str, node: Node | None) -> bool:
+        """Tell whether the store of a running node has vanished, or an interrupted repair of that left it stopped."""
+        has_vanished = node is not None and has_vanished_store(node)
+        return has_vanished or name in stopped_beside_vanished(self._cluster)
 
     def _losses_from_files(self, node: Node) -> Iterator[Loss]:
         """Yield a loss if a node would start with half a store, or would refuse the owners of its streams."""
@@ -328,14 +346,8 @@ class Prediction(WholeCopies):
         }
         if not any(stores_by_node.values()):
             return {}
-        last_sequences = {
-            StreamKey(stream.account, stream.name): stream.state.last_sequence
-            for stream in self._cluster.streams
-            if stream.state is not None
-        }
-        streams_in_use = set(last_sequences)
-        for node in self._cluster.nodes:
-            streams_in_use.update(held_streams(node))
+        last_sequences = _reported_last_sequences(self._cluster)
+        streams_in_use = set(last_sequences).union(*map(held_streams, self._cluster.nodes))
 
         largest_by_node = {}
         for name, stores_of_node in stores_by_node.items():
@@ -357,12 +369,16 @@ class Prediction(WholeCopies):
 
     @cached_property
     def renamed(self) -> Mapping[str, tuple[StreamKey, ...]]:
-        """By node name, the streams that are lost because its server starts under another name and deletes them.
-
-        For a running server, these have no complete replica elsewhere, not even on a node that keeps the same server
-        name. For a stopped one, they are the streams on its disk that are assigned only to peers without a node.
-        """
+        """By node name, the streams that are lost because its server starts under another name and deletes them."""
         renamed_nodes = {node.name for node in self._cluster.nodes if is_renamed(node)}
+        return self._lost_by_renaming(renamed_nodes) | self._lost_on_stopped_nodes(excluded=renamed_nodes)
+
+    def _lost_by_renaming(self, renamed_nodes: set[str]) -> dict[str, tuple[StreamKey, ...]]:
+        """Return by node the streams that are lost when these running nodes restart under their new server names.
+
+        A stream is lost if only renamed nodes have a complete replica. It survives if another node stores it under the
+        same server name, and keeps that name.
+        """
         only_on_renamed_nodes = self.last_copies(renamed_nodes) if renamed_nodes else ()
         lost_by_node = {}
         for name in sorted(renamed_nodes):
@@ -371,13 +387,20 @@ class Prediction(WholeCopies):
             lost_streams = tuple(key for key in stored_here if key not in stored_elsewhere)
             if lost_streams:
                 lost_by_node[name] = lost_streams
+        return lost_by_node
 
-        # a peer can only be shown to have no node if the server names of all nodes are known
+    def _lost_on_stopped_nodes(self, excluded: set[str]) -> dict[str, tuple[StreamKey, ...]]:
+        """Return by node the streams that stopped nodes lose because they were renamed while they were down.
+
+        A stopped server does not report its old name. The sign of a renaming is that streams on its disk are assigned
+        only to peers which match no node. That sign is reliable only if the server names of all nodes are known.
+        """
         if not all(isinstance(node.server_name, Seen) for node in self._cluster.nodes):
-            return lost_by_node
-        # a stopped server reports no name, so only its streams reveal that it had another one
-        stopped_nodes = [node for node in self._cluster.nodes if not node.is_up and node.name not in renamed_nodes]
-        for node in stopped_nodes:
+            return {}
+        lost_by_node = {}
+        for node in self._cluster.nodes:
+            if node.is_up or node.name in excluded:
+                continue
             if lost_streams := self._streams_of_stale_peers(node):
                 lost_by_node[node.name] = lost_streams
         return lost_by_node
@@ -412,7 +435,11 @@ class Prediction(WholeCopies):
         return streams_by_node
 
     def _led_without_files(self, node: Node) -> tuple[StreamKey, ...]:
-        """Return the file streams that a node leads and is known to have no directory for. New streams are skipped."""
+        """Return the file streams that a node leads, although it is known to have no directory for them.
+
+        A new stream is skipped, because its directory may not exist yet. So are the streams of an account whose
+        directories were not all listed.
+        """
         if not isinstance(node.jetstream, Seen) or not isinstance(node.stream_directories, Seen):
             return ()
         if store_change(node) is not None:
@@ -455,24 +482,24 @@ class Prediction(WholeCopies):
         return {name: tuple(sorted(streams)) for name, streams in streams_by_node.items()}
 
     def is_restarting(self, name: str, seconds: float) -> bool:
-        """Tell whether a node that is down stopped less than ``seconds`` ago, and its disk still has streams.
-
-        The time comes from the end of the node's log, else from its last contact with the meta leader. Without either,
-        the stop counts as recent.
-        """
+        """Tell whether a node that is down stopped less than ``seconds`` ago, and its disk still has streams."""
         node = self._cluster.node(name)
         if node is None or not isinstance(node.stream_directories, Seen) or not held_streams(node):
             return False
+        return self._seconds_since_stop(node) < seconds
+
+    def _seconds_since_stop(self, node: Node) -> float:
+        """Return how long ago a node's log ended, or else how long ago the meta leader heard from it; 0 if unknown."""
         log_ended_at = max((log.last_at or 0.0 for log in items_of(node.log)), default=0.0)
         if log_ended_at:
-            return self._cluster.observed_at - log_ended_at < seconds
-        peer = self.peer(name)
+            return self._cluster.observed_at - log_ended_at
+        peer = self.peer(node.name)
         seconds_since_contact: list[float] = []
         for view in leader_views(self._cluster):
             seconds_since_contact.extend(
                 replica.active for replica in view.replicas if peer in {replica.peer, peer_id(replica.name)}
             )
-        return max(seconds_since_contact, default=0.0) < seconds
+        return max(seconds_since_contact, default=0.0)
 
     def _is_empty(self, node: Node) -> bool:
         """Tell whether a clustered node has a store without streams and without meta group state."""
@@ -483,9 +510,10 @@ class Prediction(WholeCopies):
         return is_new and not held_streams(node)
 
     def _unknown_majority(self, starting: Iterable[str]) -> Iterator[tuple[str, Missing]]:
-        """Yield each starting node whose store may be empty, with the reason why its meta group state is unknown.
+        """Yield each starting node whose store may be empty, with the reason why its meta group state was not read.
 
-        Nothing is yielded unless such nodes and those known to be empty are a majority, which could outvote the data.
+        Empty nodes can outvote the nodes with data only if they are a majority. So nothing is yielded unless the
+        nodes that are known to be empty, together with those that may be empty, are a majority.
         """
         meta_state_by_node = {node.name: meta_store(node) for node in self._cluster.nodes}
         empty_count = 0
@@ -511,6 +539,15 @@ def _preloaded_jwts(node: Node) -> frozenset[tuple[str, str]]:
         fingerprint = entry.token.digest if isinstance(entry.token, Token) else entry.token.detail
         jwts.add((entry.account, fingerprint))
     return frozenset(jwts)
+
+
+def _reported_last_sequences(cluster: Cluster) -> dict[StreamKey, int]:
+    """Return the last sequence of each stream that a server reports."""
+    return {
+        StreamKey(stream.account, stream.name): stream.state.last_sequence
+        for stream in cluster.streams
+        if stream.state is not None
+    }
 
 
 def _stranded_streams(

@@ -36,6 +36,9 @@ from symphony_doctor.safety.node_store import has_vanished_store
 from symphony_doctor.safety.unit_faults import unit_obstacle
 
 _STREAM_DIRECTORY: Final = re.compile(r"/([^/]+)/streams/([^/]+)")
+_CHECK_OF_UNITS: Final = "CF016"
+"""The check that reports a wrong systemd unit of a node."""
+
 _CHECKS_OF_FILES: Final = ("CF001", "DL008", "ID008", "ID009", "JS038")
 """The checks that report missing or foreign files of a node."""
 
@@ -58,29 +61,48 @@ def check_premises(cluster: Cluster, steps: Iterable[AnyStep]) -> Premises:
     changed_nodes: set[str | None] = set()
     identity = DataIdentity(cluster)
     for step in steps:
-        input_node_name = step.source if isinstance(step, CopyConfiguration) else step.node
-        # the evidence on a node no longer counts once an earlier step can have created files there
-        input_node = None if input_node_name in changed_nodes else cluster.node(input_node_name or "")
-        if isinstance(step, MoveAside) and input_node is not None and _is_absent(input_node, step.path):
-            continue  # there is nothing to move
+        input_node = _unchanged_input_node(cluster, step, changed_nodes)
+        if _has_nothing_to_move(step, input_node):
+            continue
         if unit_fault := _wrong_unit(cluster, step):
-            return Premises(steps=(), false_premise=unit_fault, causes=frozenset({("CF016", step.node or "")}))
-
-        unmet_precondition = _unusable_preferred_leader(cluster, step, changed_nodes)
-        if not unmet_precondition:
-            unmet_precondition = _wrong_identity(cluster, identity, step, needed_steps)
-        if not unmet_precondition and input_node is not None:
-            unmet_precondition = _unreadable_input(input_node, step)
+            return Premises(steps=(), false_premise=unit_fault, causes=frozenset({(_CHECK_OF_UNITS, step.node or "")}))
+        unmet_precondition = (
+            _unusable_preferred_leader(cluster, step, changed_nodes)
+            or _wrong_identity(cluster, identity, step, needed_steps)
+            or _unreadable_input(input_node, step)
+        )
         if unmet_precondition:
-            causes = frozenset((code, input_node_name or "") for code in _CHECKS_OF_FILES)
+            causes = frozenset((code, _input_node_name(step)) for code in _CHECKS_OF_FILES)
             return Premises(steps=(), false_premise=unmet_precondition, causes=causes)
-
         needed_steps.append(step)
-        if isinstance(step, CopyFiles):
-            changed_nodes.add(step.to)
-        elif _can_create_files(step):
-            changed_nodes.add(step.node)
+        changed_nodes |= _nodes_getting_files(step)
     return Premises(tuple(needed_steps))
+
+
+def _input_node_name(step: AnyStep) -> str:
+    """Return the name of the node whose files a step reads; empty if the step has no node."""
+    return step.source if isinstance(step, CopyConfiguration) else step.node or ""
+
+
+def _unchanged_input_node(cluster: Cluster, step: AnyStep, changed_nodes: set[str | None]) -> Node | None:
+    """Return the node whose files a step reads; ``None`` if it is unknown or one of the ``changed_nodes``.
+
+    An earlier step may have created files on a changed node, so what the doctor has read there no longer counts.
+    """
+    name = step.source if isinstance(step, CopyConfiguration) else step.node
+    return None if name in changed_nodes else cluster.node(name or "")
+
+
+def _has_nothing_to_move(step: AnyStep, node: Node | None) -> bool:
+    """Tell whether a step would move aside a path that is known not to exist on its node."""
+    return isinstance(step, MoveAside) and node is not None and _is_absent(node, step.path)
+
+
+def _nodes_getting_files(step: AnyStep) -> set[str | None]:
+    """Return the node on which a step can create files, as a set; empty if the step creates none."""
+    if isinstance(step, CopyFiles):
+        return {step.to}
+    return {step.node} if _can_create_files(step) else set()
 
 
 def _wrong_unit(cluster: Cluster, step: AnyStep) -> str:
@@ -92,9 +114,8 @@ def _wrong_unit(cluster: Cluster, step: AnyStep) -> str:
 def _wrong_identity(cluster: Cluster, identity: DataIdentity, step: AnyStep, earlier: Iterable[AnyStep]) -> str:
     """Return why a step would start a node with an identity that locks clients out; else an empty string.
 
-    Only a start that is marked as prepared is judged here, because a prediction judges the other starts. It passes
-    if
-    one of the ``earlier`` steps corrects the node's identity.
+    Only a start that is marked as prepared is judged here, because a prediction judges all other starts. The start
+    is fine if one of the ``earlier`` steps corrects the identity of the node.
     """
     node = cluster.node(step.node or "") if isinstance(step, Start) and step.is_prepared else None
     if node is None or any(_corrects_identity(node, earlier_step) for earlier_step in earlier):
@@ -124,22 +145,38 @@ def _can_create_files(step: AnyStep) -> bool:
     return isinstance(step, kinds) and not step.only_reads
 
 
-def _unreadable_input(node: Node, step: AnyStep) -> str:
+def _unreadable_input(node: Node | None, step: AnyStep) -> str:
     """Return why a step cannot read its input files on a node; empty if no evidence shows such a fault.
 
     The inputs are the configuration files to copy or to edit automatically, a JWT file that ``nats`` sends, and the
-    paths to move or copy. A path that is not a string stands for data that an earlier step moves aside, and is skipped.
+    paths to move or copy.
     """
+    if node is None:
+        return ""
     if isinstance(step, CopyConfiguration):
         return _absent_file(node, ("nats.config", "symphony.config"))
     if isinstance(step, Edit) and step.change is not None:
         return _absent_file(node, step.files)
     if isinstance(step, Nats) and isinstance(step.input, str):
         return _unusable_jwt(node, step.input)
+    return _absent_path(node, _required_paths(step))
+
+
+def _required_paths(step: AnyStep) -> list[str]:
+    """Return the paths that must exist before a remedy begins, so that one of its steps can move or copy them.
+
+    A step that moves a path aside needs none, because it is skipped if the path is absent. A path that is not a string
+    stands for a backup, which an earlier step creates.
+    """
     if not isinstance(step, Move | CopyFiles) or isinstance(step, MoveAside) or not isinstance(step.path, str):
-        return ""  # the step needs no path that must exist already
-    subdirectories = step.members if isinstance(step, CopyFiles) else ()
-    paths = [posixpath.join(step.path, name) for name in subdirectories] if subdirectories else [step.path]
+        return []
+    if isinstance(step, CopyFiles) and step.members:
+        return [posixpath.join(step.path, name) for name in step.members]
+    return [step.path]
+
+
+def _absent_path(node: Node, paths: Iterable[str]) -> str:
+    """Return a clause on the first path that a node lacks or that is in its vanished store; else an empty string."""
     for path in paths:
         if _is_absent(node, path):
             return f"{path} does not exist on {node.name}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.model.certificate import PortCertificate
+from symphony_doctor.model.certificate import Certificate, PortCertificate, RouteTrust
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.words import join_names
@@ -19,7 +19,8 @@ def route_certificate_flaw(cluster: Cluster, node: Node) -> str:
     if cluster.size == 1:
         return ""
     certificates = route_certificates(node)
-    # a live entry was presented by the port, and has a file only if that contains the same certificate
+    # The next start loads the certificates in the files. One that the running server presented on its port (``live``)
+    # is among them only if a file was found to contain it.
     in_files = [entry for entry in certificates if entry.file or not entry.live]
     for entry in in_files:
         if flaw := _expiry_flaw(node, entry, now=cluster.observed_at):
@@ -72,16 +73,24 @@ def _expiry_flaw(node: Node, entry: PortCertificate, now: float) -> str:
     valid_from = certificate.not_before or 0.0
     if not valid_from <= now < certificate.not_after:
         return f"its certificate {path} has expired or is not valid yet"
+    if _needs_expired_intermediate(node, certificate, now):
+        return f"the intermediate certificate in {path} has expired"
+    return ""
+
+
+def _needs_expired_intermediate(node: Node, certificate: Certificate, now: float) -> bool:
+    """Tell whether the chain of a node's route certificate depends on an intermediate certificate that has expired.
+
+    If the node's CA file has a certificate of the same issuer, that one is used, and the one in the chain is ignored.
+    """
     if certificate.chain is None:
-        return ""
+        return False
     issuer = certificate.chain.signers[0]
     trust = route_trust(node)
     if trust is not None and any(map(issuer.matches, trust.accepted)):
-        return ""  # the issuer's certificate in the CA file replaces the one in the chain
+        return False
     is_intermediate = issuer.is_root is False  # None means unknown
-    if is_intermediate and (issuer.not_after or 0.0) < now:
-        return f"the intermediate certificate in {path} has expired"
-    return ""
+    return is_intermediate and (issuer.not_after or 0.0) < now
 
 
 def _ca_mismatch(cluster: Cluster, node: Node) -> str:
@@ -92,11 +101,7 @@ def _ca_mismatch(cluster: Cluster, node: Node) -> str:
     trust = route_trust(node)
     if trust is None:
         return ""
-    trust_by_node = {}
-    for other in cluster.nodes:
-        other_trust = route_trust(other)
-        if other is not node and other_trust is not None:
-            trust_by_node[other.name] = other_trust
+    trust_by_node = _trust_of_other_nodes(cluster, node)
     rejecting = [name for name, other_trust in trust_by_node.items() if not other_trust.accepts(trust)]
     rejected = [name for name, other_trust in trust_by_node.items() if not trust.accepts(other_trust)]
     connected_count = cluster.size - len({*rejecting, *rejected})
@@ -105,6 +110,16 @@ def _ca_mismatch(cluster: Cluster, node: Node) -> str:
     if rejecting:
         return f"{join_names(rejecting)} would reject its certificate {trust.certificate}"
     return f"its CA file {trust.authorities} would reject the certificates of {join_names(rejected)}"
+
+
+def _trust_of_other_nodes(cluster: Cluster, node: Node) -> dict[str, RouteTrust]:
+    """Return by name the route certificates and CA files of the other nodes that use TLS and whose files were read."""
+    trust_by_node = {}
+    for other in cluster.nodes:
+        trust = route_trust(other)
+        if other is not node and trust is not None:
+            trust_by_node[other.name] = trust
+    return trust_by_node
 
 
 def route_certificate_doubt(cluster: Cluster, node: Node) -> str:

@@ -144,25 +144,34 @@ class Removal(Struct, frozen=True):
 def find_node(cluster: Cluster, name: str, addresses: Collection[str] = ()) -> Node | None:
     """Return the node that a user means by ``name``; ``None`` if no node or several match.
 
-    A stopped node whose files were not read is nameless: its route address serves as its name. The first rule with any
-    match decides:
-
-    - The node has this name.
-    - Its server has this name.
-    - It is nameless, and its address has this name or is one of ``addresses``, which an earlier plan found for it.
-    - It is nameless, and ``name`` is the server name or id of the only meta group peer that matches no node.
+    The name is compared with the node names first, then with the server names, and last with the nodes whose server
+    name is unknown. ``addresses`` are route addresses that an earlier plan has found for the node.
     """
-    matches = [node for node in cluster.nodes if node.name == name]
-    if not matches:
-        matches = [node for node in cluster.nodes if node.peer_name == name]
-    nameless = [node for node in cluster.nodes if not node.is_up and not isinstance(node.server_name, Seen)]
-    if not matches:
-        matches = [node for node in nameless if node.name in addresses or _address_has_name(node.name, name)]
-    peers_without_node = meta_peers(cluster) - {peer_id(node.peer_name) for node in cluster.nodes}
-    is_only_peer_without_node = peers_without_node in ({name}, {peer_id(name)})
-    if not matches and is_only_peer_without_node:
-        matches = nameless
+    matches = (
+        [node for node in cluster.nodes if node.name == name]
+        or [node for node in cluster.nodes if node.peer_name == name]
+        or _matching_nameless_nodes(cluster, name, addresses)
+    )
     return matches[0] if len(matches) == 1 else None
+
+
+def _matching_nameless_nodes(cluster: Cluster, name: str, addresses: Collection[str]) -> list[Node]:
+    """Return the stopped nodes without a known server name that a user may mean by ``name``.
+
+    Such a node is known only by its route address. It matches if that address has the given name, or is one of
+    ``addresses``. Failing that, all of them match if ``name`` is the only peer of the meta group without a node.
+    """
+    nameless = [node for node in cluster.nodes if not node.is_up and not isinstance(node.server_name, Seen)]
+    by_address = [node for node in nameless if node.name in addresses or _address_has_name(node.name, name)]
+    if by_address:
+        return by_address
+    return nameless if _is_only_peer_without_node(cluster, name) else []
+
+
+def _is_only_peer_without_node(cluster: Cluster, name_or_id: str) -> bool:
+    """Tell whether exactly one peer of the meta group matches no node, and it has this server name or peer id."""
+    peers_without_node = meta_peers(cluster) - {peer_id(node.peer_name) for node in cluster.nodes}
+    return peers_without_node in ({name_or_id}, {peer_id(name_or_id)})
 
 
 def former_nodes(cluster: Cluster) -> tuple[Node, ...]:
@@ -210,20 +219,13 @@ def plan_removal(
     remaining = departure.remaining_nodes
     # without a directory, node.name may be just a route address, so it is not used
     node_name = node.name if node is not None and node.directory else ""
-    lost: tuple[OnlyCopy, ...] = ()
-    doubts: tuple[str, ...] = ()
-    if departure.is_peer and not departure.is_up:
-        # data cannot be moved off a peer that is down: find its only copies, and the reasons why there may be more
-        names_or_ids = [node_name] if node_name and not departure.further_pods else list(departure.peers)
-        lost, doubts = _losses_and_doubts(cluster, names_or_ids)
+    lost, doubts = _losses_of_departure(cluster, departure, node_name)
     planner = _StreamPlanner(cluster, node, departure.servers, remaining, has_access, is_peer=departure.is_peer)
     stream_plans = planner.plan(lost)
     if isinstance(stream_plans, Refusal):
         return stream_plans
 
-    all_addresses = frozenset((*addresses, *_route_addresses_of(remaining, node, name)))
-    for further_node in departure.further_nodes:
-        all_addresses |= frozenset(_route_addresses_of(remaining, further_node, further_node.name))
+    all_addresses = _addresses_of_departure(departure, name).union(addresses)
     # these servers run with a route to the node, and need a restart to drop it
     still_routing = [other for other in remaining if all_addresses.intersection(_running_routes(other))]
     return Removal(
@@ -243,6 +245,28 @@ def plan_removal(
         peers=tuple(departure.peers.items()),
         further_servers=tuple(pod.server for pod in departure.further_pods),
     )
+
+
+def _losses_of_departure(
+    cluster: Cluster, departure: _Departure, node_name: str
+) -> tuple[tuple[OnlyCopy, ...], tuple[str, ...]]:
+    """Return the data that is lost with the peers that leave, and the reasons why more may be lost.
+
+    Data is moved off a running peer before it leaves, so only a peer that is down loses any. ``node_name`` is the
+    name of the leaving node. If that is empty, or if several pods leave together, the peers are looked up by their ids.
+    """
+    if not departure.is_peer or departure.is_up:
+        return (), ()
+    names_or_ids = [node_name] if node_name and not departure.further_pods else list(departure.peers)
+    return _losses_and_doubts(cluster, names_or_ids)
+
+
+def _addresses_of_departure(departure: _Departure, name: str) -> frozenset[str]:
+    """Return the addresses in the routes of the remaining nodes that lead to ``name`` or to pods that leave with it."""
+    addresses = set(_route_addresses_of(departure.remaining_nodes, departure.node, name))
+    for further_node in departure.further_nodes:
+        addresses.update(_route_addresses_of(departure.remaining_nodes, further_node, further_node.name))
+    return frozenset(addresses)
 
 
 class _Departure(Struct, frozen=True, kw_only=True):
@@ -285,16 +309,10 @@ def _find_departure(cluster: Cluster, name: str, addresses: Collection[str]) -> 
     dropped_pod, further_pods = _dropped_pod_and_others(cluster, name, node)
     present_peers = meta_peers(cluster)
     is_peer_id = name in present_peers
-    if dropped_pod is not None and not is_peer_id:
-        server_name = dropped_pod.server
-    elif node is not None and isinstance(node.server_name, Seen):
-        server_name = node.peer_name
-    else:
-        server_name = name
+    server_name = dropped_pod.server if dropped_pod is not None and not is_peer_id else _server_name_or(name, node)
     peer = name if is_peer_id else peer_id(server_name)
     leaving_servers = {peer: server_name} | {peer_id(pod.server): pod.server for pod in further_pods}
-    further_node_names = {pod.node for pod in further_pods}
-    further_nodes = [other for other in cluster.nodes if other.name in further_node_names]
+    further_nodes = _nodes_of_pods(cluster, further_pods)
     return _Departure(
         node=node,
         server_name=server_name,
@@ -306,6 +324,17 @@ def _find_departure(cluster: Cluster, name: str, addresses: Collection[str]) -> 
         peers={server_id: server for server_id, server in leaving_servers.items() if server_id in present_peers},
         remaining_nodes=tuple(other for other in cluster.nodes if other is not node and other not in further_nodes),
     )
+
+
+def _server_name_or(default: str, node: Node | None) -> str:
+    """Return the server name of a node, or ``default`` if the node or its server name is unknown."""
+    return node.peer_name if node is not None and isinstance(node.server_name, Seen) else default
+
+
+def _nodes_of_pods(cluster: Cluster, pods: Iterable[DroppedPod]) -> list[Node]:
+    """Return the nodes that belong to some dropped pods. A pod that no route names any more has none."""
+    node_names = {pod.node for pod in pods}
+    return [node for node in cluster.nodes if node.name in node_names]
 
 
 def _refusal_of_departure(cluster: Cluster, name: str, departure: _Departure) -> Refusal | None:
@@ -361,21 +390,26 @@ def _consumer_refusal(cluster: Cluster, peers: Collection[str]) -> Refusal | Non
 def early_obstacle(cluster: Cluster, name: str) -> Refusal | None:
     """Return a refusal to remove a node if its name is unknown, or if too few nodes would remain.
 
-    Both show without the system account. They are checked first, because getting that account can need a restart.
+    A pod is also refused if its StatefulSet would create it again. None of these checks needs the system account.
+    They run first, because getting access to that account can need a restart.
     """
     node = find_node(cluster, name)
-    stored_peers: set[str] = set()
-    for member in cluster.nodes:
-        meta = meta_store(member)
-        if isinstance(meta, Seen):
-            stored_peers.update(meta.value.peers)
-    is_stored_peer = name in stored_peers or peer_id(name) in stored_peers
-    if not is_known(cluster, name) and not is_stored_peer:
+    if not is_known(cluster, name) and not _is_peer_on_disk(cluster, name):
         return Refusal(f"No node {name} was found. The nodes: {join_names(member.name for member in cluster.nodes)}")
     others = tuple(other for other in cluster.nodes if other is not node)
     pod, _ = _dropped_pod_and_others(cluster, name, node)
     too_few = _refusal_for_remaining_nodes(cluster, name, others, peers=frozenset(), decides_size=pod is None)
     return too_few or _ordinal_refusal(cluster, node)
+
+
+def _is_peer_on_disk(cluster: Cluster, name_or_id: str) -> bool:
+    """Tell whether the state of the meta group on any node's disk has a peer with this server name or peer id."""
+    stored_peers: set[str] = set()
+    for node in cluster.nodes:
+        meta = meta_store(node)
+        if isinstance(meta, Seen):
+            stored_peers.update(meta.value.peers)
+    return name_or_id in stored_peers or peer_id(name_or_id) in stored_peers
 
 
 def _refusal_for_remaining_nodes(
@@ -421,22 +455,16 @@ def _routes_to(addresses: frozenset[str], nodes: tuple[Node, ...]) -> Iterator[t
 
 
 def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Record]) -> tuple[str, ...]:
-    """Return the consumers with a durable position that the removal of the peer can delete, as ``STREAM > NAME``.
+    """Return the long-lived consumers that the removal of a peer can delete, as ``STREAM > NAME``.
 
-    Before 2.15, a server deletes each consumer without a durable name that has a replica on the removed peer. The
-    servers report such long-lived consumers as ``is_durable`` too, while the ledger's ``records`` list only those
-    with a durable name. Streams that are kept or moved first have no replica on the peer by then.
+    Before 2.15, a server deletes each consumer that has a replica on the removed peer but no durable name. The servers
+    report a long-lived consumer as ``is_durable`` whether it has such a name or not. The ledger's ``records`` list only
+    those that have one. So a consumer is at risk if it is reported as durable, but is missing from the records.
     """
-    versions = [node.server.value.version for node in cluster.nodes if isinstance(node.server, Seen)]
-    if not removal.is_peer or all(map(is_staged, versions)):
+    if not removal.is_peer or _all_run_2_15_or_later(cluster):
         return ()
-    with_durable_name: set[tuple[str, str, str]] = set()
-    for record in records:
-        for stream in record.streams:
-            with_durable_name.update((record.account, stream.name, copy.name) for copy in stream.consumers)
-    streams_at_risk = {
-        (plan.account, plan.name) for plan in removal.streams if plan.treatment not in {Treatment.KEEP, Treatment.MOVE}
-    }
+    with_durable_name = _recorded_consumers(records)
+    streams_at_risk = _streams_still_on_peer(removal)
     names = []
     for consumer in reported_consumers(*cluster.nodes):
         if not consumer.is_durable or (consumer.account, consumer.stream) not in streams_at_risk:
@@ -444,6 +472,27 @@ def deleted_consumers(cluster: Cluster, removal: Removal, records: Iterable[Reco
         if (consumer.account, consumer.stream, consumer.name) not in with_durable_name:
             names.append(f"{consumer.stream} > {consumer.name}")
     return tuple(names)
+
+
+def _all_run_2_15_or_later(cluster: Cluster) -> bool:
+    """Tell whether every server that reports its version runs NATS 2.15 or later."""
+    return all(is_staged(node.server.value.version) for node in cluster.nodes if isinstance(node.server, Seen))
+
+
+def _recorded_consumers(records: Iterable[Record]) -> set[tuple[str, str, str]]:
+    """Return the account, the stream and the name of each consumer in the ledger's records."""
+    consumers: set[tuple[str, str, str]] = set()
+    for record in records:
+        for stream in record.streams:
+            consumers.update((record.account, stream.name, copy.name) for copy in stream.consumers)
+    return consumers
+
+
+def _streams_still_on_peer(removal: Removal) -> set[Key]:
+    """Return the streams that can have a replica on the peer when it is removed: all that are not kept or moved."""
+    return {
+        (plan.account, plan.name) for plan in removal.streams if plan.treatment not in {Treatment.KEEP, Treatment.MOVE}
+    }
 
 
 def _refusal_for_cluster_state(
@@ -457,21 +506,39 @@ def _refusal_for_cluster_state(
     if cluster.size == 1 and node is not None:
         return Refusal(f"{name} is the only known node")
     disconnected = absent_members(cluster)
-    if missing := [other.name for other in others if not other.is_up or other.name in disconnected]:
-        text = f"All other nodes must be up and connected. These are not: {join_names(missing)}. {repair_advice()}"
-        return Refusal(text) if any(other.is_down for other in others) else Unready(text)
+    if refusal := _refusal_for_absent_nodes(others, disconnected):
+        return refusal
     if node is not None and not node.is_up and not node.is_down:
         return Unready(f"It is unknown whether {name} is running. {repair_advice()}")
-    connected = [member for member in cluster.nodes if member.is_up and member.name not in disconnected]
-    for member in connected:
-        if lacking := _gap_in_report(member):
-            return Unready(f"The streams of {member.name} are unknown: {lacking.why}")
+    if refusal := _refusal_for_unknown_streams(cluster, disconnected):
+        return refusal
     if has_gateways(cluster):
         return Refusal("The cluster has gateways, so its servers could move streams to another cluster")
     if not peers:
         return Unready(f"The meta group has no leader. {repair_advice()}")
     if identity_mismatch := Prediction(cluster).obstacle(needs_quorum=False):
         return Refusal(f"The {identity_mismatch}")
+    return None
+
+
+def _refusal_for_absent_nodes(remaining: tuple[Node, ...], disconnected: frozenset[str]) -> Refusal | None:
+    """Refuse a removal unless all ``remaining`` nodes are up and connected to the meta group.
+
+    If none of them is known to be down, an election may be the cause, so the refusal can pass with time.
+    """
+    missing = [node.name for node in remaining if not node.is_up or node.name in disconnected]
+    if not missing:
+        return None
+    text = f"All other nodes must be up and connected. These are not: {join_names(missing)}. {repair_advice()}"
+    return Refusal(text) if any(node.is_down for node in remaining) else Unready(text)
+
+
+def _refusal_for_unknown_streams(cluster: Cluster, disconnected: frozenset[str]) -> Refusal | None:
+    """Refuse a removal for now if a connected node has not reported all of its streams and consumers."""
+    connected = [node for node in cluster.nodes if node.is_up and node.name not in disconnected]
+    for node in connected:
+        if gap := _gap_in_report(node):
+            return Unready(f"The streams of {node.name} are unknown: {gap.why}")
     return None
 
 
@@ -506,20 +573,27 @@ def _running_routes(node: Node) -> tuple[str, ...]:
 def _route_addresses_of(others: Iterable[Node], node: Node | None, name: str) -> Iterator[str]:
     """Yield the addresses in the routes of ``others`` that lead to the node ``name``, and can lead to no other.
 
-    Without a known ``node``, this includes routes that a server still runs with but that its file no longer has.
-
-    A route counts if the node is its only target, or if it leads to no known server and its host has this name.
+    ``node`` is ``None`` if the name matches no node, for example because the routes to it were already deleted from
+    the files. The routes that the servers still run with are then searched too.
     """
     for other in others:
-        for route in items_of(other.configured_routes):
-            leads_to_node = node is not None and route.targets == (node.name,)
-            is_unclaimed = not route.targets and not route.is_foreign
-            if leads_to_node or (is_unclaimed and _address_has_name(route.address, name)):
-                yield route.address
+        yield from _configured_addresses_of(other, node, name)
         if node is None:
             for address in _running_routes(other):
                 if address not in _configured_routes(other) and _address_has_name(address, name):
                     yield address
+
+
+def _configured_addresses_of(source: Node, target: Node | None, target_name: str) -> Iterator[str]:
+    """Yield the route addresses in the nats.config of ``source`` that lead only to the ``target`` node.
+
+    A route that leads to no known server counts if its host has the name of the target.
+    """
+    for route in items_of(source.configured_routes):
+        leads_to_target = target is not None and route.targets == (target.name,)
+        leads_to_no_known_server = not route.targets and not route.is_foreign
+        if leads_to_target or (leads_to_no_known_server and _address_has_name(route.address, target_name)):
+            yield route.address
 
 
 def _room_on(room: Room, names: set[str]) -> Room:
@@ -572,23 +646,35 @@ class _StreamPlanner:
         Each stream is taken off the node to remove. Those with one or two replicas get more where that is possible. The
         result is a refusal if a stream lacks a leader for another reason, or has no place on the remaining nodes.
         """
-        lost_streams = {(copy.account, copy.stream) for copy in lost if not copy.consumer}
-        streams = [stream for stream in self._cluster.streams if (stream.account, stream.name) not in lost_streams]
-        # once the node is down or has left, ignore the streams that no server reports
-        if not self._is_up:
-            streams = [stream for stream in streams if stream.state is not None]
+        streams = self._surviving_streams(lost)
         if leaderless := [stream.name for stream in streams if not stream.by_leader and not self._is_blocked(stream)]:
             return Unready(f"No server leads these streams: {first_few(leaderless, 3)}. {repair_advice()}")
-        # Symphony's own streams come first, in case the room is not enough for all
-        streams.sort(key=lambda stream: stream.account != self._cluster.symphony_account)
-        plans = {(stream.account, stream.name): self._initial_plan(stream) for stream in streams}
-        # try the replica count of the policy first, and then the smallest one that tolerates a failure
-        for wanted in dict.fromkeys((replicas_wanted(self._remaining_count), MIN_FAULT_TOLERANT)):
-            to_raise = [stream for stream in streams if self._may_raise(stream, plans)]
-            plans.update(self._plan_more_replicas(to_raise, plans, wanted))
+        plans = self._plan_replica_counts(streams)
         if problems := list(self._placement_problems(plans)):
             return Refusal("\n".join(problems))
         return tuple(replace(plan, consumers=self._consumers_to_raise(plan)) for plan in plans.values())
+
+    def _surviving_streams(self, lost: Iterable[OnlyCopy]) -> list[Stream]:
+        """Return the streams that are not ``lost``. If the node is not up, also omit those that no server reports."""
+        lost_streams = {(copy.account, copy.stream) for copy in lost if not copy.consumer}
+        streams = [stream for stream in self._cluster.streams if (stream.account, stream.name) not in lost_streams]
+        if self._is_up:
+            return streams
+        return [stream for stream in streams if stream.state is not None]
+
+    def _plan_replica_counts(self, streams: Iterable[Stream]) -> dict[Key, StreamPlan]:
+        """Plan to take each stream off the node, and to give more replicas to those that have too few.
+
+        A stream gets the recommended replica count if possible, or else the smallest count that tolerates a failure.
+        Symphony's own streams come first, in case there is not enough room for all.
+        """
+        ordered = sorted(streams, key=lambda stream: stream.account != self._cluster.symphony_account)
+        plans = {(stream.account, stream.name): self._initial_plan(stream) for stream in ordered}
+        distinct_counts = dict.fromkeys((replicas_wanted(self._remaining_count), MIN_FAULT_TOLERANT))
+        for wanted in distinct_counts:
+            to_raise = [stream for stream in ordered if self._may_raise(stream, plans)]
+            plans.update(self._plan_more_replicas(to_raise, plans, wanted))
+        return plans
 
     def _is_blocked(self, stream: Stream) -> bool:
         """Tell whether a stream lacks its quorum only for the stopped peer.
@@ -607,27 +693,15 @@ class _StreamPlanner:
         return not self._peers.isdisjoint((peer_id(state.leader), *followers))
 
     def _initial_plan(self, stream: Stream) -> StreamPlan:
-        """Return the plan that takes a stream off the node, if necessary, without giving it more replicas.
-
-        - LOWER if it has more replicas than nodes remain.
-        - MOVE before the node stops, if that stop would cost the stream its quorum.
-        - REPLACE if it has any other replica on the node, or a replica that no server stores (``unplaced``).
-        - KEEP otherwise.
-        """
+        """Return the plan that takes a stream off the node, if necessary, without giving it more replicas."""
         present_replicas = max(1, stream.config.num_replicas)
+        treatment = self._choose_treatment(stream, present_replicas)
         final_replicas = present_replicas
-        if present_replicas > self._remaining_count:
-            treatment = Treatment.LOWER
-            # two nodes keep both of their copies, although the policy asks for only one
+        if treatment is Treatment.LOWER:
+            # one replica is recommended for two nodes, but a stream that has more keeps one on each of them
             final_replicas = max(replicas_wanted(self._remaining_count), min(self._remaining_count, MIN_FAULT_TOLERANT))
-        elif self._is_on_node(stream):
-            must_move_first = present_replicas < MIN_FAULT_TOLERANT and self._is_up
-            treatment = Treatment.MOVE if must_move_first else Treatment.REPLACE
-        elif stream.unplaced:
-            treatment = Treatment.REPLACE
-        else:
-            treatment = Treatment.KEEP
-        # an interrupted scaling leaves a note in the metadata, and can leave an interest stream with limits retention
+        # While the doctor scales an interest stream, it can give it limits retention. If that scaling was interrupted,
+        # only the note in the stream's metadata shows the original retention.
         scaling_note = mark_in(stream.config)
         was_interest = scaling_note is not None and scaling_note.is_held
         return StreamPlan(
@@ -642,6 +716,21 @@ class _StreamPlanner:
             is_marked=scaling_note is not None,
             is_blocked=self._is_blocked(stream),
         )
+
+    def _choose_treatment(self, stream: Stream, replicas: int) -> Treatment:
+        """Decide how a stream with so many ``replicas`` gets off the node that is removed.
+
+        - LOWER if it has more replicas than nodes remain.
+        - MOVE before the node stops, if that stop would cost the stream its quorum.
+        - REPLACE if it has any other replica on the node, or a replica that no server stores (``unplaced``).
+        - KEEP otherwise.
+        """
+        if replicas > self._remaining_count:
+            return Treatment.LOWER
+        if self._is_on_node(stream):
+            must_move_first = replicas < MIN_FAULT_TOLERANT and self._is_up
+            return Treatment.MOVE if must_move_first else Treatment.REPLACE
+        return Treatment.REPLACE if stream.unplaced else Treatment.KEEP
 
     def _may_raise(self, stream: Stream, plans: dict[Key, StreamPlan]) -> bool:
         """Tell whether the plan leaves a stream too few replicas to tolerate a failure, so that it should get more.
@@ -658,8 +747,7 @@ class _StreamPlanner:
     ) -> dict[Key, StreamPlan]:
         """Return new plans for ``streams``: raised to ``wanted`` replicas, or with the refusal in ``why_few``.
 
-        A stream needs credentials, servers that can scale it safely, and room. ``plans`` are the plans of all
-        streams
+        A stream needs credentials, servers that can scale it safely, and room. ``plans`` are the plans of all streams
         so far, by account and stream name.
         """
         # an empty text means that the stream can be raised
@@ -668,19 +756,11 @@ class _StreamPlanner:
             key = (stream.account, stream.name)
             refusals[key] = self._scaling_refusal(stream) if self._has_access(stream.account) else "no credentials"
 
-        rooms = [self._room_after]
-        if self._is_up:
-            # while the node to remove runs, it can get new replicas too, so they must also fit the present cluster
-            rooms.append(self._room_now)
-        already_raised = [key for key, plan in plans.items() if plan.treatment is Treatment.RAISE]
+        # while the node to remove runs, it can get new replicas too, so they must also fit the present cluster
+        rooms = [self._room_after, self._room_now] if self._is_up else [self._room_after]
         for room in rooms:
-            # the earlier changes take their room first, and only the verdicts on the new ones count
-            earlier_changes = [Change(room.streams[key], plans[key].replicas) for key in already_raised]
-            new_changes = [Change(room.streams[key], wanted) for key, refusal in refusals.items() if not refusal]
-            verdicts = preflight(room, earlier_changes + new_changes)
-            for verdict in verdicts[len(earlier_changes) :]:
-                judged = verdict.change.stream
-                refusals[judged.account, judged.name] = verdict.reason
+            candidates = [key for key, refusal in refusals.items() if not refusal]
+            refusals.update(self._why_no_room(room, candidates, wanted, plans))
 
         new_plans = {}
         for key, refusal in refusals.items():
@@ -689,6 +769,22 @@ class _StreamPlanner:
             else:
                 new_plans[key] = replace(plans[key], treatment=Treatment.RAISE, replicas=wanted, why_few="")
         return new_plans
+
+    @staticmethod
+    def _why_no_room(room: Room, streams: list[Key], wanted: int, plans: dict[Key, StreamPlan]) -> dict[Key, str]:
+        """Return for each stream why ``wanted`` replicas of it do not fit into ``room``; an empty text if they do.
+
+        The streams whose ``plans`` already give them more replicas take their room first.
+        """
+        already_raised = [key for key, plan in plans.items() if plan.treatment is Treatment.RAISE]
+        earlier_changes = [Change(room.streams[key], plans[key].replicas) for key in already_raised]
+        new_changes = [Change(room.streams[key], wanted) for key in streams]
+        verdicts = preflight(room, earlier_changes + new_changes)
+        reasons = {}
+        for verdict in verdicts[len(earlier_changes) :]:
+            stream = verdict.change.stream
+            reasons[stream.account, stream.name] = verdict.reason
+        return reasons
 
     def _scaling_refusal(self, stream: Stream) -> str:
         """Return why the servers cannot give a stream a new replica safely; empty if they can."""
@@ -716,13 +812,20 @@ class _StreamPlanner:
         reasons = [need.sentence for need in needs]
         stream = self._cluster.stream(plan.account, plan.name)
         if plan.treatment is Treatment.MOVE and stream is not None:
-            refusal = self._scaling_refusal(stream)
-            if refusal:
-                reasons.append(refusal)
-            # the verdict is for the remaining nodes, but the messages come from the one that leaves
-            usage = self._room_now.streams[plan.account, plan.name]
-            reasons.extend(need.sentence for need in source_needs(self._room_now, usage))
+            reasons.extend(self._reasons_against_move(stream))
         return reasons
+
+    def _reasons_against_move(self, stream: Stream) -> Iterator[str]:
+        """Yield why a stream cannot be moved off its node, even if the remaining nodes have room for it.
+
+        The servers must be able to scale it safely. And a node that has it must not be full, because a full server
+        cannot send the messages to the new replica.
+        """
+        if refusal := self._scaling_refusal(stream):
+            yield refusal
+        usage = self._room_now.streams[stream.account, stream.name]
+        for need in source_needs(self._room_now, usage):
+            yield need.sentence
 
     def _usage_to_place(self, plan: StreamPlan) -> StreamUse:
         """Return the usage of a stream on the remaining nodes, as the preflight must count it."""

@@ -14,6 +14,7 @@ from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import SettingChange
 from symphony_doctor.model.effective import configured_system_account
 from symphony_doctor.model.evidence import Missing, Seen
+from symphony_doctor.model.jetstream import Assignment, Stream
 from symphony_doctor.model.lookup import meta_leader, meta_view, reported_streams
 from symphony_doctor.model.names import is_account_key
 from symphony_doctor.model.raft import peer_id
@@ -81,8 +82,12 @@ def starts_changed(node: Node, last_run: LastRun, stored_peers: Collection[str])
         (last_run.system_account, configured_system_account(config)),
         (last_run.store, node.store.where),
     )
-    # an empty value is unknown, and does not count as a change
-    return any(last and upcoming and last != upcoming for last, upcoming in last_and_next_values)
+    return any(_is_known_to_change(last, upcoming) for last, upcoming in last_and_next_values)
+
+
+def _is_known_to_change(last: str, upcoming: str | None) -> bool:
+    """Tell whether two values of a setting differ. An empty value is unknown, and does not count as a change."""
+    return bool(last) and bool(upcoming) and last != upcoming
 
 
 def changed_in_place(steps: Iterable[AnyStep]) -> frozenset[str]:
@@ -135,14 +140,13 @@ def _may_load(cluster: Cluster, node: Node, key: StreamKey) -> bool:
 
 
 def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collection[str]) -> set[StreamKey]:
-    """Return the streams of some Raft groups of which a majority of the replicas runs on the nodes ``others``.
+    """Return the replicated streams in ``raft_groups`` that have a majority of their replicas running on ``others``.
 
-    The group identifies a stream. Its name does not, because a client can have created it again.
+    A stream is identified by its Raft group and not by its name, because a client can have deleted it and created
+    another one with the same name.
     """
     running_names = {node.name for node in others if node.is_up}
-    logs_of_running_nodes = [meta for node, meta in meta_logs(cluster) if node.is_up]
-    # the newest log comes last, so that its assignments win
-    assignments = assignments_in(*sorted(logs_of_running_nodes, key=lambda meta: meta.index))
+    assignments = _assignments_on_running_nodes(cluster)
     streams = set()
     for stream in cluster.streams:
         key = StreamKey(stream.account, stream.name)
@@ -150,12 +154,22 @@ def replicated_on(cluster: Cluster, others: Iterable[Node], raft_groups: Collect
             group = stream.state.raft_group
         else:
             group = assignments[key].raft_group if key in assignments else ""
-        replicas = stream.config.num_replicas
-        running_replica_nodes = (stream.listed_by | stream.assigned) & running_names
-        has_running_majority = 2 * len(running_replica_nodes) > replicas
-        if group in raft_groups and replicas > 1 and has_running_majority:
+        if group in raft_groups and _has_majority_on(stream, running_names):
             streams.add(key)
     return streams
+
+
+def _assignments_on_running_nodes(cluster: Cluster) -> dict[StreamKey, Assignment]:
+    """Return the stream assignments in the meta logs of the running nodes. Where they differ, the newest log wins."""
+    logs = [meta for node, meta in meta_logs(cluster) if node.is_up]
+    return assignments_in(*sorted(logs, key=lambda meta: meta.index))
+
+
+def _has_majority_on(stream: Stream, node_names: set[str]) -> bool:
+    """Tell whether a stream has several replicas, and more than half of them are on the named nodes."""
+    replicas = stream.config.num_replicas
+    replica_nodes = (stream.listed_by | stream.assigned) & node_names
+    return replicas > 1 and 2 * len(replica_nodes) > replicas
 
 
 def has_begun_sweep(cluster: Cluster, node: Node) -> bool:

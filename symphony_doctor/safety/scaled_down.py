@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import shell_line
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.kubernetes import StatefulSet
@@ -70,16 +70,26 @@ def dropped_pods(cluster: Cluster) -> tuple[DroppedPod, ...]:
         pod_name = f"{stateful_set.name}-{ordinal}"
         node = nodes_by_pod.get(pod_name)
         if node is None:
-            # a chart can derive the routes from spec.replicas. With gateways, the peer can be of another cluster
+            # A Helm chart can derive the routes from spec.replicas, so that only the meta group still knows the pod.
+            # But with gateways, a peer of that name may belong to another cluster.
             if peer_id(pod_name) in peers_without_node and not has_gateways(cluster):
                 dropped.append(DroppedPod(pod_name, ordinal, server=pod_name, node="", is_peer=True))
         elif node.is_down:
-            has_server_name = isinstance(node.server_name, Seen)
-            server = node.peer_name if has_server_name else pod_name
-            may_be_peer = not peers or (has_unknown_peer and not has_server_name)
-            is_peer = peer_id(server) in peers or may_be_peer
+            server = node.peer_name if isinstance(node.server_name, Seen) else pod_name
+            is_peer = peer_id(server) in peers or _may_be_peer(node, peers, has_unknown_peer=has_unknown_peer)
             dropped.append(DroppedPod(pod_name, ordinal, server, node.name, is_peer))
     return tuple(dropped)
+
+
+def _may_be_peer(node: Node, known_peers: frozenset[str], *, has_unknown_peer: bool) -> bool:
+    """Tell whether a node may be in the meta group, although none of the ``known_peers`` matches it.
+
+    That is possible if no peers are known at all. It is also possible if the node's server name is unknown, and the
+    meta group has a peer that matches no node (``has_unknown_peer``).
+    """
+    if not known_peers:
+        return True
+    return has_unknown_peer and not isinstance(node.server_name, Seen)
 
 
 def _possible_server_names(cluster: Cluster) -> Iterator[str]:

@@ -25,11 +25,11 @@ UNKNOWN_SECOND_COPIES: Final = Missing.of(
 
 
 def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...] | Missing:
-    """Return the unreplicated streams that a node has, or may have, under a server name that another node has too.
+    """Return the streams with one replica that a node has, or may have, while another node uses its server name too.
 
-    Both servers take such a stream for their own, so each has a copy with other messages. Mirrors do not count, because
-    they accept no writes. Without the assignments, the result is ``Missing``, unless the streams of the nodes exclude
-    a second copy.
+    The meta group assigns such a stream to a server name, so both servers take it for their own. Each then has a
+    copy with different messages. If the assignments are unknown and both nodes may have such a stream, the result is
+    ``Missing``.
     """
     server_name = last_server_name(node)
     same_name_nodes = [other for other in cluster.nodes if other.name != node.name and other.peer_name == server_name]
@@ -38,14 +38,20 @@ def second_copies(cluster: Cluster, node: Node, assignments: _Assignments) -> tu
     if assignments is None:
         is_possible = _may_have_unreplicated_stream(node) and any(map(_may_have_unreplicated_stream, same_name_nodes))
         return UNKNOWN_SECOND_COPIES if is_possible else ()
+    streams = _writable_streams_only_on(server_name, assignments)
+    if are_stored_streams_known(node):
+        streams &= held_streams(node)
+    return tuple(sorted(streams))
+
+
+def _writable_streams_only_on(server_name: str, assignments: Mapping[StreamKey, Assignment]) -> set[StreamKey]:
+    """Return the file streams that are assigned to this server alone. Mirrors are omitted: they accept no writes."""
     streams = set()
     for key, assignment in assignments.items():
         stores_writes = assignment.storage == "file" and not assignment.is_mirror
         if stores_writes and assignment.peers == (peer_id(server_name),):
             streams.add(key)
-    if are_stored_streams_known(node):
-        streams &= held_streams(node)
-    return tuple(sorted(streams))
+    return streams
 
 
 def deleted_at_next_start(cluster: Cluster, node: Node, assignments: _Assignments) -> tuple[StreamKey, ...] | Missing:

@@ -69,27 +69,36 @@ class WholeCopies(Assignments):
     def _ahead_of_leader(self, stream: Stream) -> Iterator[_ReplicaAhead]:
         """Yield the replicas of a stream that are not current, and yet have more messages than their leader.
 
-        While clients write, any replica that responds after its leader has more, and it need not count as current.
-        So a replica is certainly ahead only if it has stopped growing. It is omitted if two samples show that it grows.
+        While clients write, a replica can seem to be ahead only because it was read after its leader. So it is
+        certainly ahead only if it has stopped growing. It is omitted if two samples show that it still grows.
         """
         servers_not_current = {replica.name for replica in _replicas_not_current(stream)}
         if not servers_not_current:
             return
         for comparison, leader, follower in self._follower_comparisons(stream):
             server = self._samples.server_names[follower.node]
-            has_more = follower.last > leader.last and (follower.messages or 0) > (leader.messages or 0)
-            if server not in servers_not_current or not has_more:
-                continue
-            # SAME: the leader lacks only messages that have just arrived. DIVERGED is reported by ``diverged``
-            if comparison.relation(leader, follower) in {Relation.SAME, Relation.DIVERGED}:
+            if server not in servers_not_current or not self._has_extra_messages(comparison, follower, leader):
                 continue
             earlier_sample = comparison.earlier(follower)
-            is_unchanged = earlier_sample is not None and earlier_sample.last == follower.last
-            has_no_recent_message = follower.last_at < self._samples.quiet_since
-            has_stopped_growing = has_no_recent_message or is_unchanged
+            has_stopped_growing = self._has_stopped_growing(follower, earlier_sample)
             if has_stopped_growing or earlier_sample is None:
                 key = StreamKey(stream.account, stream.name)
                 yield _ReplicaAhead(follower.node, key, is_certain=has_stopped_growing)
+
+    @staticmethod
+    def _has_extra_messages(comparison: Comparison, follower: Copy, leader: Copy) -> bool:
+        """Tell whether a follower has a higher last sequence and more messages than its leader.
+
+        Messages that have only just arrived do not count (``SAME``). Neither do those of a replica with another
+        history (``DIVERGED``), because that is reported separately.
+        """
+        has_more = follower.last > leader.last and (follower.messages or 0) > (leader.messages or 0)
+        return has_more and comparison.relation(leader, follower) not in {Relation.SAME, Relation.DIVERGED}
+
+    def _has_stopped_growing(self, replica: Copy, earlier_sample: Copy | None) -> bool:
+        """Tell whether a replica has had no message recently, or none since an earlier sample of it."""
+        is_unchanged = earlier_sample is not None and earlier_sample.last == replica.last
+        return replica.last_at < self._samples.quiet_since or is_unchanged
 
     @cached_property
     def diverged(self) -> Mapping[str, tuple[StreamKey, ...]]:
@@ -115,22 +124,29 @@ class WholeCopies(Assignments):
     def _node_with_only_replica(self, stream: Stream) -> str | None:
         """Return the only node that still has the files of a leaderless, replicated stream.
 
-        Empty replicas can outvote that node. ``None`` if the stream is new or in memory, if other nodes have or may
-        have its files, or if the meta group has no leader.
+        The empty replicas on the other nodes can outvote that node. Return ``None`` if other nodes have or may have the
+        files, or if there is another explanation for the missing leader.
         """
-        is_new = stream.state is None or self._cluster.observed_at - stream.state.created_at < NEW_STREAM_SECONDS
-        if is_new or stream.leaders:
+        if stream.leaders or not stream.config.is_file or stream.config.num_replicas == 1:
             return None
-        if not stream.config.is_file or stream.config.num_replicas == 1:
+        if self._is_missing_leader_explained(stream):
+            return None
+        if not all(map(are_stored_streams_known, self._cluster.nodes)):
             return None
         key = StreamKey(stream.account, stream.name)
-        if not self._has_meta_leader or not all(map(are_stored_streams_known, self._cluster.nodes)):
-            return None
-        # with two replicas, a node that is down explains the missing leader, and one replica cannot outvote the other
-        if stream.config.num_replicas == _REPLICAS_IN_PAIR and any(node.is_down for node in self._cluster.nodes):
-            return None
         replica_nodes = [name for name, streams in self._streams_by_node.items() if key in streams]
         return replica_nodes[0] if len(replica_nodes) == 1 else None
+
+    def _is_missing_leader_explained(self, stream: Stream) -> bool:
+        """Tell whether a stream may lack a leader for another reason than empty replicas.
+
+        It may be too new to have one, or the meta group may have no leader either. A stream with two replicas needs
+        both for an election, so any node that is down explains it; and neither replica can outvote the other.
+        """
+        is_new = stream.state is None or self._cluster.observed_at - stream.state.created_at < NEW_STREAM_SECONDS
+        if is_new or not self._has_meta_leader:
+            return True
+        return stream.config.num_replicas == _REPLICAS_IN_PAIR and any(node.is_down for node in self._cluster.nodes)
 
     @cached_property
     def _streams_by_node(self) -> Mapping[str, frozenset[StreamKey]]:

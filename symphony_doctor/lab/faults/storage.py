@@ -8,6 +8,8 @@ import shutil
 import time
 from pathlib import Path
 
+from nats.aio.client import Client
+
 from symphony_doctor.lab import buckets, control, layout, sample_data
 from symphony_doctor.lab.attempts import tell_attempt
 from symphony_doctor.lab.errors import LabError
@@ -207,32 +209,40 @@ async def store_shared(lab: LabServers, name: str) -> MadeFault:
 async def _stays_diverged(lab: LabServers, name: str, account: str, bucket: str) -> bool:
     """Tell whether the node ``name`` keeps more messages of a bucket than the others, while all servers are healthy.
 
-    It does not if the node becomes the leader of the stream, because the others then get these messages.
+    If that node becomes the leader of the stream, the others get its extra messages and the difference disappears. So
+    the difference must be there twice: now, and again after the replicas have had time to synchronise.
     """
     count = len(lab.urls())
 
     async def complaint() -> str | None:
-        """Return ``None`` if all servers are healthy and the node is ahead of the others; else what is wrong."""
-        health = await control.ping(system, "HEALTHZ", expect=count)
-        unhealthy = sorted(server for server, answer in health.items() if (answer or {}).get("status") != "ok")
-        if unhealthy or len(health) < count:
-            return f"not healthy: {unhealthy}"
-        streams = await control.streams(system, expect=count)
-        last_sequences = {
-            server: reported[account][bucket]["state"]["last_seq"] for server, reported in streams.items()
-        }
-        is_ahead = all(last_sequences[name] > last for server, last in last_sequences.items() if server != name)
-        return None if is_ahead else f"{last_sequences}"
+        return await _why_unhealthy(system, count) or await _why_not_ahead(system, count, name, account, bucket)
 
     async with lab.system_client() as system:
         try:
             await control.until(complaint, within=60.0, every=0.5)
             await asyncio.sleep(_SYNCHRONISED_WITHIN)
-            # elections of other streams make a server unhealthy for a moment
+            # this waits too, because an election of another stream makes a server unhealthy for a moment
             await control.until(complaint, within=30.0, every=0.5)
         except LabError:
             return False
         return True
+
+
+async def _why_unhealthy(system: Client, count: int) -> str | None:
+    """Return ``None`` if all ``count`` servers report that they are healthy; else a text with the unhealthy ones."""
+    health = await control.ping(system, "HEALTHZ", expect=count)
+    unhealthy = sorted(server for server, answer in health.items() if (answer or {}).get("status") != "ok")
+    if unhealthy or len(health) < count:
+        return f"not healthy: {unhealthy}"
+    return None
+
+
+async def _why_not_ahead(system: Client, count: int, name: str, account: str, bucket: str) -> str | None:
+    """Return ``None`` if the server ``name`` alone has the highest last sequence of a bucket; else all sequences."""
+    streams = await control.streams(system, expect=count)
+    last_sequences = {server: reported[account][bucket]["state"]["last_seq"] for server, reported in streams.items()}
+    is_ahead = all(last_sequences[name] > last for server, last in last_sequences.items() if server != name)
+    return None if is_ahead else f"{last_sequences}"
 
 
 def _backup_path(lab: LabServers, name: str) -> Path:

@@ -21,21 +21,27 @@ async def plan_markers(steps: Sequence[Executable], action_io: ActionIO) -> tupl
     gets streams back from the backup of its former store, the marker contains the path of that store.
     """
     copies = [step for step in steps if isinstance(step, CopyFiles)]
-    # by node, the backup of its store_dir from which it gets its own streams back
-    backup_by_node = {copy.to: copy.path for copy in copies if copy.members and isinstance(copy.path, Aside)}
+    backup_by_node = _backups_to_restore_from(copies)
     step_id = action_io.mark
     markers = []
-    for copy in copies:
-        is_whole_store = not copy.members and posixpath.basename(path_as_text(copy.path)) == "jetstream"
-        is_from_other_node = copy.node != copy.to
-        if not (is_whole_store and is_from_other_node):
-            continue
+    for copy in filter(_copies_store_to_other_node, copies):
         shell = shell_of_node(action_io, copy.to)
         target_store = shell.path(path_as_text(copy.target, step_id))
         backup = backup_by_node.get(copy.to)
         replaced_store = shell.path(f"{backup.marked(step_id)}/jetstream") if backup else ""
         markers.append(await copy_marker.prepare(shell, posixpath.dirname(target_store), replaced_store))
     return tuple(markers)
+
+
+def _backups_to_restore_from(copies: Iterable[CopyFiles]) -> dict[str, Aside]:
+    """Return, by node, the backup of its former store_dir from which a step copies single streams back to it."""
+    return {copy.to: copy.path for copy in copies if copy.members and isinstance(copy.path, Aside)}
+
+
+def _copies_store_to_other_node(copy: CopyFiles) -> bool:
+    """Tell whether a step copies a whole ``jetstream`` directory from one node to another."""
+    is_whole_store = not copy.members and posixpath.basename(path_as_text(copy.path)) == "jetstream"
+    return is_whole_store and copy.node != copy.to
 
 
 def first_change_index(steps: Sequence[Executable], node: Node | None) -> int | None:

@@ -75,34 +75,52 @@ class _Preflight:
     async def check_copy(self, step: CopyFiles) -> None:
         """Raise ``RepairRefused`` unless the target of a copy is writable, belongs to its node alone, and has room.
 
-        A step copies either a whole directory, or only some ``members`` of it.
+        A step copies either a whole directory, or only some entries of it (``members``).
         """
+        if step.members:
+            await self._check_copy_of_members(step)
+        else:
+            await self._check_copy_of_directory(step)
+
+    async def _check_copy_of_members(self, step: CopyFiles) -> None:
+        """Check a copy of some entries of a directory. They first arrive in a temporary directory inside the target."""
+        target = self._path(step.to, step.target)
+        destination = await self.locate_writable(step.to, f"{target}/{INCOMING}")
+        size = await self._size_of_copy(step, target)
+        self._reserve(step.to, destination, size)
+
+    async def _check_copy_of_directory(self, step: CopyFiles) -> None:
+        """Raise ``RepairRefused`` unless a whole directory fits at its target, which no other node may use."""
         source_node = step.node or ""
         target_node = step.to
-        is_whole_directory = not step.members
         target = self._path(target_node, step.target)
-        # members first arrive in a temporary directory inside the target
-        written_path = target if is_whole_directory else f"{target}/{INCOMING}"
-        destination = await self.locate_writable(target_node, written_path)
-        if is_whole_directory and source_node != target_node:
+        destination = await self.locate_writable(target_node, target)
+        if source_node != target_node:
             # through links or mounts, the two nodes could have the same directory
             origin = await self._locate(source_node, step.path)
             self._claim(source_node, origin)
             self._claim(target_node, destination)
 
-        # a backup that the procedure will make does not exist yet, so measure its content where it is now
-        comes_from_own_backup = isinstance(step.path, Aside) and source_node == target_node
-        measured_path = target if comes_from_own_backup else step.path
-        size = await self._size(source_node, measured_path, step.members)
-        if is_whole_directory:
-            # the copy first removes the remains of an interrupted one
-            remains = (*remains_of(target + PARTIAL_SUFFIX), *remains_of(f"{target}/{INCOMING}{PARTIAL_SUFFIX}"))
-            freed_bytes = await size_of(shell_of_node(self._action_io, target_node), *remains)
-            self._bytes_on_disk[self._host(target_node), destination.device] -= freed_bytes
-        # with a whole store, the node also gets the storage that its streams have reserved
-        is_whole_store = is_whole_directory and path_as_text(step.path).endswith("/jetstream")
+        size = await self._size_of_copy(step, target)
+        # the copy first deletes what an interrupted copy has left behind, which frees room on the disk
+        remains = (*remains_of(target + PARTIAL_SUFFIX), *remains_of(f"{target}/{INCOMING}{PARTIAL_SUFFIX}"))
+        freed_bytes = await size_of(shell_of_node(self._action_io, target_node), *remains)
+        self._bytes_on_disk[self._host(target_node), destination.device] -= freed_bytes
+        # a node that gets a whole store also needs the storage that the streams in it have reserved
+        is_whole_store = path_as_text(step.path).endswith("/jetstream")
         reserved_bytes = reserved_on(self._cluster.node(source_node)) if is_whole_store else 0
         self._reserve(target_node, destination, size, reserved_bytes)
+
+    async def _size_of_copy(self, step: CopyFiles, target: str) -> int:
+        """Return the bytes that a step will copy to the path ``target``.
+
+        A node can get files back from a backup that an earlier step makes of that same path. The backup does not exist
+        yet, so the files are measured at ``target``, where they still are.
+        """
+        source_node = step.node or ""
+        comes_from_own_backup = isinstance(step.path, Aside) and source_node == step.to
+        measured_path = target if comes_from_own_backup else step.path
+        return await self._size(source_node, measured_path, step.members)
 
     async def locate_writable(self, name: str, path: str | Aside) -> Place:
         """Return the place of a path on a node. Refuse one that cannot be replaced."""

@@ -22,6 +22,7 @@ from symphony_doctor.jetstream.resolvers import DELETE, LOOKUP, UPDATE, look_up
 from symphony_doctor.model.action import Access, Action, ActionIO, Refusal, RepairFailed, RepairRefused, Step
 from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.command import Operation
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.finding import Risk
 from symphony_doctor.model.identity import Token
@@ -47,20 +48,24 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
         return Refusal("the system account is unknown")
     if not running_nodes(cluster):
         return Refusal("no server is known to be up")
+    return _plan_for_account(parameters["account"], system, parameters.get("file"), cluster)
 
-    account = parameters["account"]
+
+def _plan_for_account(account: str, system: str, fallback: str | None, cluster: Cluster) -> tuple[Step, ...] | Refusal:
+    """Find the newest valid JWT of an account, and plan the step that brings it to the resolvers which lack it.
+
+    The JWT normally comes from another resolver. If none has one, ``fallback`` can name symphony.config as the source.
+    The step pushes the JWT with a login to the ``system`` account, or copies its file if the doctor has no such login.
+    """
     token_by_node = _tokens_by_node(account, cluster)
-    # if no resolver has the JWT, the remedy can name symphony.config as its source
-    if not token_by_node and parameters.get("file") == "symphony.config":
+    if not token_by_node and fallback == "symphony.config":
         file_by_token = _symphony_configs_by_token(cluster)
     else:
         file_by_token = _resolver_files_by_token(token_by_node, account, cluster)
     newest = _newest_valid(token_by_node.values(), file_by_token, account, cluster)
     if isinstance(newest, Refusal):
         return newest
-    outdated_nodes = [
-        node for node in cluster.nodes if _lacks_newest(node, account, token_by_node.get(node.name), newest)
-    ]
+    outdated_nodes = _outdated_nodes(account, newest, token_by_node, cluster)
     if not outdated_nodes:
         return Refusal("all resolvers already have the newest JWT of the account")
 
@@ -68,11 +73,23 @@ def _plan(parameters: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     step = _push_step(account, newest, source_file, outdated_nodes, token_by_node, system, cluster)
     if not source_file or not _can_copy_instead(cluster, account, newest):
         return (step,)
-    # a newer JWT that is expired or not yet valid may lock the account on purpose, so a copy must not replace it
-    trusted_tokens = [token for token in token_by_node.values() if _is_trusted(token, account, cluster)]
-    if any(_issue_time(token) > _issue_time(newest) for token in trusted_tokens):
+    if _may_be_locked(account, newest, token_by_node.values(), cluster):
         return Refusal("the newest JWT of the account is not valid now, which can be a lock. Reissue it if it is not")
     return (_as_copy(step, cluster, outdated_nodes),)
+
+
+def _outdated_nodes(account: str, newest: Token, token_by_node: Mapping[str, Token], cluster: Cluster) -> list[Node]:
+    """Return the nodes whose resolvers lack the ``newest`` JWT of an account."""
+    return [node for node in cluster.nodes if _lacks_newest(node, account, token_by_node.get(node.name), newest)]
+
+
+def _may_be_locked(account: str, newest_valid: Token, tokens: Iterable[Token], cluster: Cluster) -> bool:
+    """Tell whether the operator has signed one of the ``tokens`` of an account later than its newest valid JWT.
+
+    That later JWT has expired or is not valid yet. It may lock the account on purpose, so a copy must not replace it.
+    """
+    trusted_tokens = [token for token in tokens if _is_trusted(token, account, cluster)]
+    return any(_issue_time(token) > _issue_time(newest_valid) for token in trusted_tokens)
 
 
 def _tokens_by_node(account: str, cluster: Cluster) -> dict[str, Token]:
@@ -117,14 +134,19 @@ def _newest_valid(
     """
     valid = [token for token in (*node_tokens, *file_tokens) if why_not_pushable(token, account, cluster) is None]
     if not valid:
-        flaws = {why_not_pushable(token, account, cluster) for token in node_tokens}
-        reasons = sorted(flaw for flaw in flaws if flaw)
-        return Refusal(f"no node has a valid JWT of the account: {'; '.join(reasons) or 'none found'}")
+        return Refusal(f"no node has a valid JWT of the account: {_describe_flaws(node_tokens, account, cluster)}")
     newest = max(valid, key=_issue_time)
     is_ambiguous = any(token.issued_at == newest.issued_at and token.digest != newest.digest for token in valid)
     if is_ambiguous:
         return Refusal("two different JWTs of the account were issued in the same second; the correct one is unknown")
     return newest
+
+
+def _describe_flaws(tokens: Iterable[Token], account: str, cluster: Cluster) -> str:
+    """List the different reasons why these JWTs must not be pushed for an account, or say that none was found."""
+    flaws = {why_not_pushable(token, account, cluster) for token in tokens}
+    reasons = sorted(flaw for flaw in flaws if flaw)
+    return "; ".join(reasons) or "none found"
 
 
 def _issue_time(token: Token) -> float:
@@ -193,19 +215,27 @@ def _can_copy_instead(cluster: Cluster, account: str, newest: Token) -> bool:
 
 
 def _may_have_later_change(node: Node, account: str, newest: Token) -> bool:
-    """Tell whether the files of a node leave it possible that it has a newer JWT, or has deleted the account."""
+    """Tell whether a node may have a later JWT of an account than ``newest``, or may have deleted the account since.
+
+    ``newest`` was chosen from all JWT files that were read, so a later JWT can only be in a file that was not read.
+    """
     if not isinstance(node.account_files, Seen) or not isinstance(node.nats_config, Seen):
-        # unread files rule nothing out; but a node that is down is ignored, as a push could not ask it either
+        # Without the node's files, anything is possible. But a node that is down does not count, because a push
+        # could not ask it for its JWT either.
         return not node.is_down
     jwt_files = [file for file in node.account_files.value if file.account == account]
     if jwt_files:
-        # a file that was read was already considered in the choice of ``newest``
         return any(file.is_unread for file in jwt_files)
+    return _deletes_without_trace(node.nats_config.value) or _has_deleted_since(node, account, newest)
 
-    settings = node.nats_config.value.settings
-    # with hard_delete, the deletion of an account leaves no trace, so it cannot be ruled out
-    if any(setting.key == "resolver.hard_delete" and setting.shown == "true" for setting in settings):
-        return True
+
+def _deletes_without_trace(config: NatsConfig) -> bool:
+    """Tell whether the resolver has ``hard_delete``, with which it keeps no file of an account that it deletes."""
+    return any(setting.key == "resolver.hard_delete" and setting.shown == "true" for setting in config.settings)
+
+
+def _has_deleted_since(node: Node, account: str, newest: Token) -> bool:
+    """Tell whether a node's resolver has deleted a JWT of an account that is at least as new as ``newest``."""
     deleted_tokens = node.store.value.deleted_accounts if isinstance(node.store, Seen) else ()
     return any(token.subject == account and _issue_time(token) >= _issue_time(newest) for token in deleted_tokens)
 
@@ -213,9 +243,8 @@ def _may_have_later_change(node: Node, account: str, newest: Token) -> bool:
 def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> Step:
     """Turn the step that pushes a JWT into one that copies its file to the ``outdated_nodes``.
 
-    A server reads the file only if it does not have the account in memory. One that runs with an older trusted JWT
-    would keep that unnoticed (nats-server, ``saveIfNewer``), so it must restart after the copy. If the safety gate
-    refuses such a restart, the push is returned unchanged.
+    A server that runs with an older JWT of the account in memory does not read the new file, so it must restart
+    after the copy. If the safety gate refuses such a restart, the push is returned unchanged.
     """
     account = push["account"]
     changes_by_node = {}
@@ -223,13 +252,13 @@ def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> St
     for node, change in zip(outdated_nodes, push.changes, strict=True):
         if _jwt_location(node, account):
             changes_by_node[node.name] = change
-        if not node.is_down and _is_trusted(_token_on(node, account), account, cluster):
+        if _may_have_jwt_in_memory(node, account, cluster):
             nodes_to_restart.append(node.name)
     for name in nodes_to_restart:
         if Gate(cluster, is_preview=True).objections((name,), Operation.RESTART):
             return push
 
-    # the planner checks the access to the files of ``node``, and the permission to stop the ``nodes``
+    # The planner reads two parameters: it checks that the doctor can reach the files of "node", and may stop "nodes".
     first_node, *_ = changes_by_node
     restarts = [Restart(node=name) for name in nodes_to_restart]
     return replace(
@@ -245,8 +274,19 @@ def _as_copy(push: Step, cluster: Cluster, outdated_nodes: Sequence[Node]) -> St
     )
 
 
+def _may_have_jwt_in_memory(node: Node, account: str, cluster: Cluster) -> bool:
+    """Tell whether a node that is not down has a JWT of the account which its server accepts.
+
+    The server keeps such a JWT in memory, and does not notice that its file changes (nats-server, ``saveIfNewer``).
+    """
+    return not node.is_down and _is_trusted(_token_on(node, account), account, cluster)
+
+
 def _has_unloaded_streams(node: Node, account: str) -> bool:
-    """Tell whether a running server has not loaded the stored streams of an account. It does so only at its start."""
+    """Tell whether a running server has streams of an account on disk, but has loaded none of them.
+
+    A server loads stored streams only at its start. Its log must confirm that it has a problem with the account.
+    """
     if not node.is_up:
         return False
     if not any(directory.account == account for directory in items_of(node.stream_directories)):
@@ -254,11 +294,14 @@ def _has_unloaded_streams(node: Node, account: str) -> bool:
     loaded_streams = node.jetstream.value.streams if isinstance(node.jetstream, Seen) else ()
     if any(stream.account == account for stream in loaded_streams):
         return False
-    # the log must confirm it, with a line about the account itself and not about a stream or a refused client
+    return _logs_problem_with_account(node, account)
+
+
+def _logs_problem_with_account(node: Node, account: str) -> bool:
+    """Tell whether a node's log repeats a line about the account itself, not about a stream or a refused client."""
     for log in items_of(node.log):
         for line in log.repeated or ():
-            is_about_account = line.account == account and not line.stream and not line.is_refusal
-            if is_about_account:
+            if line.account == account and not line.stream and not line.is_refusal:
                 return True
     return False
 
@@ -448,43 +491,63 @@ async def _send_to_resolvers(action_io: ActionIO, jwt_text: bytes, server_count:
 async def _undo(step: Step, before: Mapping[str, Any], action_io: ActionIO) -> str:
     """Restore the JWT files of the resolvers after a push or a copy, and delete those that the step has created.
 
-    ``before["files"]`` has the backup of each file by path; ``None`` if the file did not exist.
-
-    A file that has changed since the step prevents the whole undo of a push. The undo of a copy skips only that
-    file,
-    because such a change is one of the reasons why a copy ends midway.
+    ``before["files"]`` has the backup of each file by path; ``None`` if the file did not exist. A file that someone
+    else has changed since the step is never overwritten.
     """
     backups: Mapping[str, str | None] = before.get("files") or {}
     if not backups:
         raise RepairRefused("resolvers keep the pushed JWT, and their files could not be read")
-    old_contents = {}
-    for path, backup in backups.items():
-        old_contents[path] = None if backup is None else await _read_backup(action_io, backup)
-
-    # an undo that failed midway has already restored some files
-    unrestored_contents = {}
-    for path in backups:
-        content = await action_io.read(path)
-        if content != old_contents[path]:
-            unrestored_contents[path] = content
-    if not unrestored_contents:
-        raise RepairRefused("nothing to undo: all files have their former content")
-    restorable = {
-        path: content
-        for path, content in unrestored_contents.items()
-        if _is_result_of(step, content, old_contents[path])
-    }
-    changed_paths = [path for path in unrestored_contents if path not in restorable]
-    can_undo_in_part = step.action == copy.name and bool(restorable)
-    if changed_paths and not can_undo_in_part:
-        raise RepairRefused(f"{changed_paths[0]} changed after the repair")
+    old_contents = await _read_backups(action_io, backups)
+    unrestored = await _read_unrestored_files(action_io, old_contents)
+    restorable = _select_restorable(step, unrestored, old_contents)
 
     action_io.began({"files": dict.fromkeys(restorable, step["digest"])})
     for path, content in restorable.items():
         await action_io.replace(path, content, old_contents[path], keep=False)
-    results = [f"restored {', '.join(path for path in backups if path not in changed_paths)}"]
-    results += (f"{path} changed meanwhile, and was not restored" for path in changed_paths)
+    skipped_paths = [path for path in unrestored if path not in restorable]
+    results = [f"restored {', '.join(path for path in backups if path not in skipped_paths)}"]
+    results += (f"{path} changed meanwhile, and was not restored" for path in skipped_paths)
     return "; ".join(results)
+
+
+async def _read_backups(action_io: ActionIO, backups: Mapping[str, str | None]) -> dict[str, bytes | None]:
+    """Return the former content of each file by path, from its backup; ``None`` for a file that did not exist."""
+    return {path: None if backup is None else await _read_backup(action_io, backup) for path, backup in backups.items()}
+
+
+async def _read_unrestored_files(
+    action_io: ActionIO, old_contents: Mapping[str, bytes | None]
+) -> dict[str, bytes | None]:
+    """Return the present content of each file that differs from its old content. Raises ``RepairRefused`` if none does.
+
+    An earlier undo that failed midway may already have restored some of the files.
+    """
+    unrestored = {}
+    for path, old_content in old_contents.items():
+        content = await action_io.read(path)
+        if content != old_content:
+            unrestored[path] = content
+    if not unrestored:
+        raise RepairRefused("nothing to undo: all files have their former content")
+    return unrestored
+
+
+def _select_restorable(
+    step: Step, contents: Mapping[str, bytes | None], old_contents: Mapping[str, bytes | None]
+) -> dict[str, bytes | None]:
+    """Return those files whose present ``contents`` are still as the step has left them.
+
+    If any other file has changed, the undo of a push is refused with ``RepairRefused``. A copy can have ended midway
+    because of just such a change, so its undo is refused only if no file can be restored.
+    """
+    restorable = {
+        path: content for path, content in contents.items() if _is_result_of(step, content, old_contents[path])
+    }
+    changed_paths = [path for path in contents if path not in restorable]
+    can_undo_in_part = step.action == copy.name and bool(restorable)
+    if changed_paths and not can_undo_in_part:
+        raise RepairRefused(f"{changed_paths[0]} changed after the repair")
+    return restorable
 
 
 def _is_result_of(step: Step, content: bytes | None, old_content: bytes | None) -> bool:

@@ -72,48 +72,66 @@ def _plan_adoption(_: Mapping[str, str], cluster: Cluster) -> tuple[Step, ...] |
     """Plan to bring the streams into the cluster that nodes have on disk, but that the meta group does not know.
 
     The step stops these nodes, copies the streams to restore points, starts the nodes, and restores the streams.
-    It also starts the other nodes that are down, for a quorum. It is destructive if a stop loses the only replica of
-    some data.
+    It also starts the other nodes that are down, because the restore needs a quorum.
     """
     prediction = Prediction(cluster)
     nodes_with_streams = sorted(prediction.unassigned)
-    running = {node.name for node in cluster.nodes if node.is_up}
     if unfit := [name for name in nodes_with_streams if not _can_serve_streams(node_of(cluster, name))]:
         return Refusal(f"with the present nats.config, JetStream would not start on {join_names(unfit)}")
-    other_nodes = [node for node in cluster.nodes if node.name not in nodes_with_streams]
-    startable_others = [node.name for node in other_nodes if node.is_down and _can_serve_streams(node)]
-    nodes_to_start = [*nodes_with_streams, *startable_others]
-    if len(running.union(nodes_to_start)) < cluster.majority:
+    nodes_to_start = [*nodes_with_streams, *_other_startable_nodes(cluster, nodes_with_streams)]
+    if len(_running_names(cluster).union(nodes_to_start)) < cluster.majority:
         return Refusal(f"too few nodes can be started from here for a quorum. Use {node_options()}")
     if reason := untested(versions_in(cluster)):
         return Refusal(reason)
     if reason := _why_start_loses_more(prediction, nodes_to_start):
         return Refusal(reason)
+    return (_adoption_step(cluster, nodes_with_streams, nodes_to_start),)
 
+
+def _running_names(cluster: Cluster) -> set[str]:
+    return {node.name for node in cluster.nodes if node.is_up}
+
+
+def _other_startable_nodes(cluster: Cluster, excluded: list[str]) -> list[str]:
+    """Return the nodes that are down and would start with JetStream, except the ``excluded`` ones."""
+    other_nodes = [node for node in cluster.nodes if node.name not in excluded]
+    return [node.name for node in other_nodes if node.is_down and _can_serve_streams(node)]
+
+
+def _adoption_step(cluster: Cluster, nodes_with_streams: list[str], nodes_to_start: list[str]) -> Step:
+    """Return the step that stops the nodes whose streams the meta group does not know, and restores these streams.
+
+    If one of the stops loses the only replica of some data, the step is destructive. The operator must then confirm it
+    with the name of a node.
+    """
+    running = _running_names(cluster)
     stops = [(Operation.STOP, name) for name in nodes_with_streams if name in running]
     losses = Holdings(cluster).lost_in_turn(stops)
-    has_quorum_meanwhile = len(running.difference(nodes_with_streams)) >= cluster.majority
-    outage = "" if has_quorum_meanwhile else "; the cluster has no quorum meanwhile"
     is_destructive = any(isinstance(loss, OnlyCopy) for loss in losses)
-    started_names = join_names(nodes_to_start)
-    changes = (
-        f"check that the streams can be restored, and stop {join_names(nodes_with_streams)}{outage}",
-        "copy the streams to a restore point in store_dir; those that differ between the nodes leave the store",
-        f"start {started_names}; the streams are unavailable for about a minute, and the servers delete them",
-        *_RESTORE_CHANGES,
-        "without credentials, the system account gets a lasting signing key",
-        *(f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses),
-    )
-    step = Step(
+    loss_lines = (f"loses {loss.words}" if isinstance(loss, OnlyCopy) else danger_words(loss) for loss in losses)
+    return Step(
         action=adopt.name,
         parameters=(("nodes", ",".join(nodes_to_start)),),
         title=adopt.title,
         where=", ".join(nodes_to_start),
-        changes=changes,
+        changes=(*_describe_adoption(cluster, nodes_with_streams, nodes_to_start), *loss_lines),
         risk=Risk.DESTRUCTIVE if is_destructive else Risk.DISRUPTIVE,
         confirm=nodes_with_streams[0] if is_destructive else "",
     )
-    return (step,)
+
+
+def _describe_adoption(cluster: Cluster, nodes_to_stop: list[str], nodes_to_start: list[str]) -> tuple[str, ...]:
+    """Return the lines of a plan that tell the operator how streams are adopted, and whether the quorum is lost."""
+    has_quorum_meanwhile = len(_running_names(cluster).difference(nodes_to_stop)) >= cluster.majority
+    outage = "" if has_quorum_meanwhile else "; the cluster has no quorum meanwhile"
+    started_names = join_names(nodes_to_start)
+    return (
+        f"check that the streams can be restored, and stop {join_names(nodes_to_stop)}{outage}",
+        "copy the streams to a restore point in store_dir; those that differ between the nodes leave the store",
+        f"start {started_names}; the streams are unavailable for about a minute, and the servers delete them",
+        *_RESTORE_CHANGES,
+        "without credentials, the system account gets a lasting signing key",
+    )
 
 
 def _can_serve_streams(node: Node) -> bool:
