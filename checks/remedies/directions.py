@@ -21,8 +21,7 @@ def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], us
     ``usual`` names the nodes with the usual value. A deviating node counts if it works, and its configuration ``file``
     is newer than that of at least one usual node.
     """
-    usual_times = (written_by_own_clock(node_of(cluster, name), file) for name in usual)
-    oldest_usual = min((written_at for written_at in usual_times if written_at is not None), default=None)
+    oldest_usual = _oldest_write(cluster, usual, file)
     if oldest_usual is None:
         return ()
     changed = []
@@ -32,6 +31,12 @@ def changed_on_purpose(cluster: Cluster, file: str, deviating: Iterable[str], us
         if written_at is not None and written_at > oldest_usual and _works(cluster, node):
             changed.append(name)
     return tuple(changed)
+
+
+def _oldest_write(cluster: Cluster, names: Iterable[str], file: str) -> float | None:
+    """Return the earliest time at which a file was last written on any of some nodes; ``None`` if none is known."""
+    times = (written_by_own_clock(node_of(cluster, name), file) for name in names)
+    return min((written_at for written_at in times if written_at is not None), default=None)
 
 
 def _works(cluster: Cluster, node: Node) -> bool:

@@ -173,7 +173,7 @@ def full_limits(account_info: Mapping[str, Any]) -> tuple[str, ...]:
 
     An account has a limit for files and one for memory, either in total or for each tier, such as ``R3``.
     """
-    reached = []
+    reached: list[str] = []
     for tier_name, tier in _tiers(account_info).items():
         in_tier = f" in tier {tier_name}" if tier_name else ""
         full_kinds = [kind for kind in ("storage", "memory") if _is_tier_full(tier_name, tier, kind)]

@@ -234,18 +234,18 @@ class WholeCopies(Assignments):
         return peers_by_stream
 
     def _partial_peers(self, stream: Stream) -> Iterator[str]:
-        """Yield the ids of the peers whose copy of a stream is incomplete, possibly more than once.
+        """Yield the ids of the peers whose replica of a stream is incomplete, possibly more than once.
 
-        A follower counts if it is not current, lacks messages permanently, or has diverged. It also counts if it has
-        removed more than its leader, unless acknowledgements remove messages (``is_consumed``), which each replica does
-        at another time. The leader counts if it lacks messages of a current follower that has none of these faults.
+        A follower is incomplete if it is not current, or differs permanently from its leader. The leader is incomplete
+        if it lacks messages that a sound and current follower has.
         """
         for replica in _replicas_not_current(stream):
             yield replica.peer or peer_id(replica.name)
         for comparison, leader, follower in self._follower_comparisons(stream):
+            # A follower that has removed more messages than its leader has a gap. That proves nothing in a stream from
+            # which acknowledgements remove messages (``is_consumed``), because each replica does so at another time.
             has_gap = not comparison.removals.is_consumed and comparison.has_removed_more(follower, leader)
-            follower_differs_permanently = has_gap or comparison.relation(follower, leader) in LASTING
-            if follower_differs_permanently:
+            if has_gap or comparison.relation(follower, leader) in LASTING:
                 yield self.peer(follower.node)
             elif follower.is_current and comparison.relation(leader, follower) is Relation.LACKING:
                 yield self.peer(leader.node)

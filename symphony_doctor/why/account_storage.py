@@ -129,20 +129,15 @@ def _applies_to_request(context: RequestContext, quota: Quota) -> bool:
 def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
     """Yield how much of a storage limit the account uses. Near the limit, yield that as a cause.
 
-    The cause names the largest streams. It is certain only if the quota is full, and either the error names the limit,
-    or there is no error and the request may be a write.
+    The cause names the largest streams. It is certain only if the quota is full, and that explains the complaint.
     """
     is_full = _is_full(quota, retention.led_state(context.stream))
-    storage_kind = "disk" if quota.is_file else "memory"
-    tier = f" for tier R{quota.replicas}" if quota.replicas else ""
-    usage = f"{size_words(quota.used)} of {size_words(quota.limit)} of its {storage_kind} limit{tier}"
+    usage = _describe_quota_usage(quota)
     if not is_full and quota.used < _NEARLY_FULL_SHARE * quota.limit:
         yield Note(f"it uses {usage}")
         return
 
-    is_limit_error = _RESOURCE_LIMITS_EXCEEDED in context.error.codes
-    may_be_write = not context.complaint.error and context.stream is not None and not context.complaint.is_read
-    is_sure = is_full and (is_limit_error or may_be_write)
+    is_sure = is_full and _fails_at_full_quota(context)
     title = f"Account {context.account_name()} uses {usage}"
     largest_streams = filling_of_account(context, is_file=quota.is_file, replicas=quota.replicas)
     detail = f"At this limit, the servers refuse all its writes. Each replica counts. {largest_streams.detail}".strip()
@@ -153,6 +148,20 @@ def _judge_quota(context: RequestContext, quota: Quota) -> Iterator[Note]:
     findings = [note for note in context.finding_notes("JS009", is_sure=is_sure) if _is_account_finding(note)]
     yield ahead_of(findings, cause)
     yield from findings
+
+
+def _describe_quota_usage(quota: Quota) -> str:
+    """Return a text such as "900 MB of 1 GB of its disk limit for tier R3"."""
+    storage_kind = "disk" if quota.is_file else "memory"
+    tier = f" for tier R{quota.replicas}" if quota.replicas else ""
+    return f"{size_words(quota.used)} of {size_words(quota.limit)} of its {storage_kind} limit{tier}"
+
+
+def _fails_at_full_quota(context: RequestContext) -> bool:
+    """Tell whether the client's error names the account's limit, or it has no error and may be writing to a stream."""
+    is_limit_error = _RESOURCE_LIMITS_EXCEEDED in context.error.codes
+    may_be_write = not context.complaint.error and context.stream is not None and not context.complaint.is_read
+    return is_limit_error or may_be_write
 
 
 def _is_full(quota: Quota, state: StreamState | None) -> bool:

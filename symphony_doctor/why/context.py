@@ -248,19 +248,21 @@ class RequestContext(Struct, frozen=True):
         The ``subject`` of a finding is the thing that it is about. The ``subject`` of a complaint is a NATS subject.
         """
         subject = reported.finding.subject
-        if complaint.account:
-            # the findings of the next three checks name no account, so it is inferred from the clients
-            if reported.code == _CLIENT_PERMISSIONS:
-                return any(subject.name.endswith(f" {name}") for name in self.client_names())
-            if reported.code == _CLIENTS_REFUSED:
-                # with a user of --as, the doctor's own login decides instead
-                return self.live.user is None and self._names_refused_user(subject, complaint.account)
-            if reported.code == _SLOW_CONSUMERS and subject.kind == "node":
-                return self._may_have_slow_consumer(complaint.account)
+        if not complaint.account:
+            return not _is_other_stream_or_consumer(subject, complaint)
 
-            is_other_account = account_of(subject) not in {None, complaint.account}
-            if is_other_account or self._quotes_other_account(reported):
-                return False
+        # The findings of the next three checks name no account. They count if they fit the clients of this account.
+        if reported.code == _CLIENT_PERMISSIONS:
+            return any(subject.name.endswith(f" {name}") for name in self.client_names())
+        if reported.code == _CLIENTS_REFUSED:
+            # if --as gives a user, the doctor logs in with it, and that shows better whether it is refused
+            return self.live.user is None and self._names_refused_user(subject, complaint.account)
+        if reported.code == _SLOW_CONSUMERS and subject.kind == "node":
+            return self._may_have_slow_consumer(complaint.account)
+
+        is_other_account = account_of(subject) not in {None, complaint.account}
+        if is_other_account or self._quotes_other_account(reported):
+            return False
         return not _is_other_stream_or_consumer(subject, complaint)
 
     def _quotes_other_account(self, reported: ReportedFinding) -> bool:

@@ -58,8 +58,7 @@ def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamI
     """
     last_revision = entry.last.get()
     leader_sequence = last_revision.sequence if last_revision else 0
-    reads = items_of(entry.direct_reads)
-    if differing_reads := [read for read in reads if read.sequence != leader_sequence]:
+    if differing_reads := [read for read in items_of(entry.direct_reads) if read.sequence != leader_sequence]:
         yield _differing_reads_note(context, entry, differing_reads, leader_sequence)
         return
     if not entry.is_from_leader:
@@ -68,22 +67,33 @@ def _compare_replicas(context: RequestContext, entry: BucketEntry, info: StreamI
         yield unseen_note(reason)
         return
 
-    followers = sorted(replica.name for replica in info.cluster.replicas)
-    # a read from another stream came from a mirror; a reply without a message names no stream
-    reached_servers = {read.server for read in reads if read.stream in {"", entry.stream}}
-    unreached_followers = [server for server in followers if server not in reached_servers]
-    leader = info.cluster.leader or "its server"
-    agreeing_servers = sorted({leader, *followers} - set(unreached_followers))
-    verb = "returns" if len(agreeing_servers) == 1 else "return"
-    agreement = f"{join_names(agreeing_servers)} {verb} {_describe_revision(leader_sequence)}"
+    unreached_followers = _unreached_followers(entry, info)
+    agreement = _describe_agreement(info, unreached_followers, leader_sequence)
     if not unreached_followers:
         yield Note(agreement)
         return
-
     yield Note(f"{agreement}; not seen: {', '.join(unreached_followers)}")
     yield _why_unreached(entry, unreached_followers)
     if last_revision is not None:
         yield from _compare_last_sequences(context, entry, last_revision, unreached_followers)
+
+
+def _unreached_followers(entry: BucketEntry, info: StreamInfo) -> list[str]:
+    """Return the sorted followers of a bucket that have not responded to any direct get from their replica.
+
+    A reply that names another stream came from a mirror, and does not count. A reply without a message names no stream.
+    """
+    reached_servers = {read.server for read in items_of(entry.direct_reads) if read.stream in {"", entry.stream}}
+    return sorted(replica.name for replica in info.cluster.replicas if replica.name not in reached_servers)
+
+
+def _describe_agreement(info: StreamInfo, unreached_followers: list[str], sequence: int) -> str:
+    """Return a clause which says that the leader and the followers that were reached all return one revision."""
+    leader = info.cluster.leader or "its server"
+    followers = (replica.name for replica in info.cluster.replicas)
+    agreeing_servers = sorted({leader, *followers} - set(unreached_followers))
+    verb = "returns" if len(agreeing_servers) == 1 else "return"
+    return f"{join_names(agreeing_servers)} {verb} {_describe_revision(sequence)}"
 
 
 def _why_unreached(entry: BucketEntry, followers: list[str]) -> Note:
@@ -166,36 +176,63 @@ def _had_time_to_replicate(context: RequestContext, revision: Revision) -> bool:
 def _compare_origin(context: RequestContext, entry: BucketEntry, origin: OriginEntry) -> Note:
     """Return a note that compares a key's last revision in a bucket with that in a stream which the bucket copies.
 
-    That stream is the origin of the bucket's mirror, or of one of its sources. The bucket fails if it lacks a newer
-    revision of the origin, unless that revision is very recent, or deletes a key that the bucket lacks anyway.
+    That stream is the origin of the bucket's mirror, or of one of its sources. Both revisions are compared by their
+    sequence in the origin, where 0 means that the key has no message.
     """
-    origin_label = f"its origin {origin.stream}"
-    if origin.account not in {"", context.complaint.account}:
-        origin_label += f" of account {context.account_name(origin.account)}"
+    origin_label = _describe_origin(context, origin)
     if isinstance(origin.last, Missing):
         reason = origin.last
         return Note(f"{origin_label} was not read: {reason.why}", state=LinkState.NOT_SEEN, missing=reason)
 
-    # both sequences count in the origin, and 0 means that the key has no message
     original = origin.last.value
     original_sequence = original.sequence if original else 0
-    copy = entry.last.get()
-    copied_sequence = copy.sequence if copy else 0
-    is_mirror = entry.info.get().config.mirror is not None
-    if copy is not None and not is_mirror:
-        # a sourced message gets a new sequence, and has its original one in a header
-        if copy.source is None or copy.source.stream != origin.stream:
-            return Note(f"the last revision is not from {origin_label}")
-        copied_sequence = copy.source.sequence
-
+    copied_sequence = _sequence_in_origin(entry, origin.stream)
+    if copied_sequence is None:
+        return Note(f"the last revision is not from {origin_label}")
     if copied_sequence == original_sequence:
         return Note(f"{origin_label} has {_describe_revision(copied_sequence)} too")
     if original is None or original_sequence < copied_sequence:
         return _ahead_of_origin(context, entry, origin_label, original_sequence)
+    return _judge_uncopied_revision(context, entry, origin_label, original, copied_sequence)
+
+
+def _describe_origin(context: RequestContext, origin: OriginEntry) -> str:
+    """Return "its origin NAME", followed by the origin's account if that is not the account of the complaint."""
+    label = f"its origin {origin.stream}"
+    if origin.account not in {"", context.complaint.account}:
+        label += f" of account {context.account_name(origin.account)}"
+    return label
+
+
+def _sequence_in_origin(entry: BucketEntry, origin_stream: str) -> int | None:
+    """Return the sequence that a bucket's last revision of a key had in the origin from which it was copied.
+
+    Return 0 if the bucket has no revision, and ``None`` if the revision is not from this origin. A mirror keeps the
+    sequences of its origin. A sourced message gets a new sequence, and has its original one in a header.
+    """
+    copy = entry.last.get()
+    is_mirror = entry.info.get().config.mirror is not None
+    if copy is None:
+        return 0
+    if is_mirror:
+        return copy.sequence
+    if copy.source is None or copy.source.stream != origin_stream:
+        return None
+    return copy.source.sequence
+
+
+def _judge_uncopied_revision(
+    context: RequestContext, entry: BucketEntry, origin_label: str, original: Revision, copied_sequence: int
+) -> Note:
+    """Return a note on a revision of the origin (``original``) that the bucket has not copied.
+
+    That is a fault, unless the revision is too recent to have arrived, or removes a key that the bucket lacks anyway.
+    ``copied_sequence`` is the origin's sequence of the revision that the bucket has instead.
+    """
     now = now_of(context, entry)
     if original.stored_at + _COPY_SECONDS > now:
         return unchecked_note(f"{origin_label} has just changed it, so the copy was not compared")
-    if copy is None and original.operation is not Operation.WRITTEN:
+    if entry.last.get() is None and original.operation is not Operation.WRITTEN:
         return Note(f"{original.operation} in {origin_label} {age_of(original, now)}")
     return _behind_origin(context, entry, origin_label, original, copied_sequence)
 
@@ -247,12 +284,10 @@ def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
         if has_reached_revision:
             continue
         name = f"{mirror.name} of account {context.account_name(mirror.account)}"
-        is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
-        # a lower sequence proves nothing if a filter may exclude the key, or if the revision is very recent
-        if state is None or is_filtered or not _had_time_to_replicate(context, last):
-            unproven_names.append(name)
-        else:
+        if state is not None and _should_have_revision(context, mirror, last):
             lagging_names.append(name)
+        else:
+            unproven_names.append(name)
 
     if lagging_names:
         names = first_few(lagging_names, 2)
@@ -263,6 +298,12 @@ def _compare_mirrors(context: RequestContext, last: Revision) -> Iterator[Note]:
     elif mirrors:
         yield Note(f"sequence {last.sequence} was reached by {plural(len(mirrors), 'mirror')}")
         yield unchecked_note("its mirrors were not asked for it; use --as with a user of the mirror's account")
+
+
+def _should_have_revision(context: RequestContext, mirror: Stream, revision: Revision) -> bool:
+    """Tell whether a mirror has no filter that could exclude a revision, and has had the time to copy it."""
+    is_filtered = any(path.startswith(("mirror.filter", "mirror.subject")) for path, _ in mirror.config.settings)
+    return not is_filtered and _had_time_to_replicate(context, revision)
 
 
 def _is_mirror_of(context: RequestContext, stream: Stream) -> bool:

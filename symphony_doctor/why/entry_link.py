@@ -95,11 +95,7 @@ def _is_object(context: RequestContext) -> bool:
 
 
 def _judge_entry(context: RequestContext) -> Iterator[Note]:
-    """Yield the state of the key or the object that the complaint names.
-
-    The cases, in their order: its name is invalid; it could not be read; the stream lists it, but a get finds
-    nothing; it has no message; it has a value; its last message is a marker of its removal.
-    """
+    """Yield the state of the key or the object that the complaint names, or the reason why it was not read."""
     complaint = context.complaint
     # None if no read was tried, Missing if it failed
     entry = context.live.entry
@@ -113,20 +109,32 @@ def _judge_entry(context: RequestContext) -> Iterator[Note]:
         yield unseen_note(context.live.lacking)
     elif isinstance(entry, Missing):
         yield unseen_note(entry)
-    elif isinstance(entry.last, Missing):
+    else:
+        yield from _judge_last_revision(context, entry)
+
+
+def _judge_last_revision(context: RequestContext, entry: BucketEntry) -> Iterator[Note]:
+    """Yield what the last message of a key or an object shows: that it has a value, was removed, or does not exist.
+
+    ``entry.revisions`` is the number of messages that the stream lists for it. If there are some, but a get finds none,
+    the message may be damaged.
+    """
+    if isinstance(entry.last, Missing):
         yield unseen_note(entry.last)
         if entry.revisions:
             yield Note(f"{entry.stream} has {plural(entry.revisions, 'message')} for it, possibly a delete marker")
-    elif entry.last.value is None and entry.revisions:
+        return
+    last = entry.last.value
+    if last is None and entry.revisions:
         title = f"{entry.stream} lists {label_of(context)}, but a get finds no message"
         fix = f"Check the stored copies with {doctor_command('verify')}, which offers the repair"
         yield fault_note(title, fix, "A server also returns 'not found' for a message that is damaged.")
-    elif entry.last.value is None:
+    elif last is None:
         yield _absent_entry_note(context, entry)
-    elif entry.last.value.operation is Operation.WRITTEN:
-        yield from _judge_present_entry(context, entry, entry.last.value)
+    elif last.operation is Operation.WRITTEN:
+        yield from _judge_present_entry(context, entry, last)
     else:
-        yield _removed_entry_note(context, entry, entry.last.value)
+        yield _removed_entry_note(context, entry, last)
 
 
 def _explain_wrong_revision(context: RequestContext, entry: BucketEntry, last: Revision | None) -> Iterator[Note]:
@@ -217,18 +225,21 @@ def _removed_entry_note(context: RequestContext, entry: BucketEntry, marker: Rev
     if has_expired and max_age:
         detail += f" The bucket has a max_age of {duration(max_age / NANOSECONDS)}."
     detail = f"{detail} {_describe_history(entry, now)}".strip()
+    fix = _fix_for_removed_entry(entry, has_expired=has_expired)
+    return _fault_of_reading(context, title, fix, detail, is_sure=entry.is_from_leader)
 
-    earlier_values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
+
+def _fix_for_removed_entry(entry: BucketEntry, *, has_expired: bool) -> str:
+    """Return the advice for a removed key or object: how to keep it from expiring, or where its old value is."""
     if has_expired:
-        fix = "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"
-    elif earlier_values:
-        fix = (
+        return "Write it again. To keep it, let its client write it before its TTL or the bucket's max_age ends"
+    earlier_values = [revision for revision in entry.earlier if revision.operation is Operation.WRITTEN]
+    if earlier_values:
+        return (
             f"If this is not intended, write it again. "
             f"The bucket still has the value of revision {earlier_values[-1].sequence}"
         )
-    else:
-        fix = f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
-    return _fault_of_reading(context, title, fix, detail, is_sure=entry.is_from_leader)
+    return f"If this is not intended, write it again. {doctor_command('backup list')} shows the backups"
 
 
 def _describe_history(entry: BucketEntry, now: float) -> str:
@@ -347,11 +358,7 @@ def _judge_object_content(
 
     is_link_object = bool(description.link_bucket)
     if is_link_object:
-        if isinstance(entry.has_link_target, Missing):
-            yield unseen_note(entry.has_link_target)
-        elif not entry.has_link_target.value:
-            title = f"{label} is a link to {_describe_link_target(description)}, which does not exist"
-            yield fault_note(title, "Put the target again, or delete the link")
+        yield from _judge_link_object(entry, description, label)
         return
 
     if isinstance(entry.stored_chunks, Missing):
@@ -370,3 +377,12 @@ def _judge_object_content(
         text = "its content was not read, so its digest was not checked"
         # only the content can explain an error in reading a complete object
         yield unchecked_note(text) if context.complaint.error else Note(text)
+
+
+def _judge_link_object(entry: BucketEntry, link: ObjectDescription, label: str) -> Iterator[Note]:
+    """Yield a note if the target of a link object does not exist, or was not read. ``label`` names the object."""
+    if isinstance(entry.has_link_target, Missing):
+        yield unseen_note(entry.has_link_target)
+    elif not entry.has_link_target.value:
+        title = f"{label} is a link to {_describe_link_target(link)}, which does not exist"
+        yield fault_note(title, "Put the target again, or delete the link")

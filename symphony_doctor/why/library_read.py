@@ -67,8 +67,9 @@ def _safe_reads(
 ) -> Iterator[tuple[str, dict[str, str] | None]]:
     """Yield the subject and the JSON body of each read that the doctor can send without changing anything.
 
-    If the complaint's own subject arrives at a read of the JetStream API, only that subject is a candidate. Otherwise
-    the reads of a client library are yielded, up to the first that the account maps to another subject.
+    If the subject in the complaint is itself a read of the JetStream API, the doctor repeats just that request,
+    provided that it reaches nothing else. Otherwise it sends the reads with which a client library begins. It stops
+    before the first one that the account maps to another subject.
     """
     arrives_at_read_api = complaint.subject and live.hops and is_read_api(live.hops[-1].subject)
     if arrives_at_read_api:
@@ -79,13 +80,19 @@ def _safe_reads(
     stream = cluster.stream(complaint.account, complaint.stream)
     if stream is not None and retention.led_state(stream) is None:
         return  # without a leader, a read would only time out
-    mapped_patterns: set[str] = set()
-    for state in live.account_states(complaint.account):
-        mapped_patterns.update(state.mappings)
+    mapped_patterns = _mapped_patterns(live, complaint.account)
     for subject, body in library_reads(complaint, stream):
         if any(covers(pattern, subject) for pattern in mapped_patterns):
             return  # a mapping could turn the read into any other request
         yield subject, body
+
+
+def _mapped_patterns(live: LiveEvidence, account: str) -> set[str]:
+    """Return the subject patterns that an account maps to other subjects, on any of the servers."""
+    patterns: set[str] = set()
+    for state in live.account_states(account):
+        patterns.update(state.mappings)
+    return patterns
 
 
 def _reaches_only_read_api(complaint: Complaint, cluster: Cluster, live: LiveEvidence) -> bool:
@@ -119,9 +126,11 @@ def _describe_reply(subject: str, reply: Message) -> Read:
         return Read(subject, status, is_refused=not is_not_found, is_not_found=is_not_found)
     if ".DIRECT.GET." in subject:
         return Read(subject, f"a message of {plural(len(reply.data), 'byte')}")
+    return _describe_json_response(subject, parsed(reply.data, _Response) or _Response())
 
-    # all other reads get JSON, whose fields show what was returned
-    response = parsed(reply.data, _Response) or _Response()
+
+def _describe_json_response(subject: str, response: _Response) -> Read:
+    """Return the record of a read that got JSON, whose fields show what was returned. "Not found" is not a refusal."""
     if error := response.error:
         is_not_found = error.err_code in _NOT_FOUND_CODES
         return Read(subject, error.text, is_refused=not is_not_found, is_not_found=is_not_found)

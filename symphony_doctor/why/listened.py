@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from itertools import accumulate
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ from msgspec import Struct
 
 from symphony_doctor.model import retention
 from symphony_doctor.model.lookup import items_of
+from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.responses import Event, parsed
 
@@ -29,21 +31,26 @@ class Declaration(Struct, frozen=True):
 def declaration_in(context: RequestContext) -> Declaration | None:
     """Return the client's request to create or update a stream or a consumer that `--listen` has seen, or ``None``.
 
-    The first refused request is preferred. Otherwise the last declaration counts, whose response is unknown. Unless the
-    complaint is about a consumer, the declaration of a stream is preferred to that of a consumer.
+    The first request that a server has refused is preferred. Otherwise take the one that best fits the complaint,
+    although its response is unknown.
     """
     live = context.live
     if live.listened is None or live.advisories is None:
         return None
     refusals = [advisory for advisory in items_of(live.advisories) if advisory.error]
-    newest_first = list(reversed(live.listened.declarations))
-    is_about_consumer = "consumer" in context.complaint.error.lower() or context.complaint.consumer
-    if not is_about_consumer:
-        newest_first.sort(key=lambda request: ".CONSUMER." in request.subject)
-    for request in (*refusals[:1], *newest_first):
+    for request in (*refusals[:1], *_likeliest_first(live.listened.declarations, context.complaint)):
         if declaration := _parse_declaration(request):
             return declaration
     return None
+
+
+def _likeliest_first(declarations: Sequence[Event], complaint: Complaint) -> list[Event]:
+    """Sort requests with the newest first. Those for consumers go last, unless the complaint is about a consumer."""
+    newest_first = list(reversed(declarations))
+    is_about_consumer = "consumer" in complaint.error.lower() or complaint.consumer
+    if not is_about_consumer:
+        newest_first.sort(key=lambda request: ".CONSUMER." in request.subject)
+    return newest_first
 
 
 def _parse_declaration(request: Event) -> Declaration | None:

@@ -18,6 +18,7 @@ from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import cut_middle, first_few, join_names
 from symphony_doctor.sources.nats.connection import OWN_NAME
 from symphony_doctor.why.clients import KnownUser, account_of, known_users
+from symphony_doctor.why.complaint import Complaint
 from symphony_doctor.why.consumers import consumers_of
 from symphony_doctor.why.context import (
     MISSPELT,
@@ -58,8 +59,7 @@ class _NeededPermission(Struct, frozen=True):
 def permission_link(context: RequestContext) -> Iterator[Note]:
     """Yield the permission violations in the client's error and in the logs, then judge the user's permissions.
 
-    That needs the user of ``--as``. Its permissions are compared with each subject that the request may need. A denied
-    subject is not a cause if the request may not need it, and the logs would have shown an attempt to use it.
+    The permissions can be judged only if ``--as`` gives the user, and a server has reported them.
     """
     permissions = context.live.permissions
     user = context.live.user
@@ -71,7 +71,20 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
     if permissions is None:
         yield note_that_no("server reports the permissions of this user")
         return
+    yield from _judge_needed_permissions(context, user, permissions)
 
+    is_restricted = permissions != Permissions()
+    if is_restricted:
+        # the client may use further subjects, whose violations only the logs show
+        yield from unchecked_gaps((node.name, node.log) for node in context.cluster.nodes)
+
+
+def _judge_needed_permissions(context: RequestContext, user: Jwt, permissions: Permissions) -> Iterator[Note]:
+    """Yield a note for each subject that the request may need and the user is denied, then one for those it may use.
+
+    A denied subject is a cause if the request surely needs it. If it only may need it, the logs decide: if they would
+    have shown an attempt to use the subject, the denial is only mentioned.
+    """
     allowed_subjects = []
     for needed in _needed_permissions(context, permissions):
         rules = permissions.publish if needed.verb == "publish" else permissions.subscribe
@@ -85,11 +98,6 @@ def permission_link(context: RequestContext) -> Iterator[Note]:
         yield Note(f"{user.name} may use {first_few(allowed_subjects, 3)}")
     else:
         yield note_that_no("subject was named")
-
-    is_restricted = permissions != Permissions()
-    if is_restricted:
-        # the client may use further subjects, whose violations only the logs show
-        yield from unchecked_gaps((node.name, node.log) for node in context.cluster.nodes)
 
 
 def _would_be_logged(context: RequestContext) -> bool:
@@ -112,28 +120,39 @@ def _likely_mistake(context: RequestContext, user: Jwt, needed: _NeededPermissio
 
     The mistakes: another inbox prefix, a JetStream domain, the other kind of get, and a misspelt stream name.
     """
-    complaint = context.complaint
     # a library subscribes to PREFIX.ID or PREFIX.ID.* for its replies
     is_inbox = needed.verb == "subscribe" and re.search(r"\.[A-Za-z0-9]{22}(\.\*)?$", needed.subject)
     if is_inbox and not needed.subject.upper().startswith("_INBOX."):
         return "It has the form of an inbox, as of a client with another inbox_prefix."
     if domain_match := re.match(r"(?i)\$JS\.([^.]+)\.API\.", needed.subject):
         return f"A client uses this subject if its JetStream domain is {domain_match[1]}."
+    return _wrong_kind_of_get(context, user, needed.subject) or _misspelt_stream(context)
 
-    # there are two kinds of get, and the user may be allowed only the one that the library does not use
+
+def _wrong_kind_of_get(context: RequestContext, user: Jwt, denied_subject: str) -> str:
+    """Return a sentence if the denied subject is one kind of get, and the user may send the other kind; else empty.
+
+    A library sends a direct get if the stream has allow_direct, and otherwise asks the stream's leader.
+    """
+    complaint = context.complaint
     leader_get = f"$JS.API.STREAM.MSG.GET.{complaint.stream}"
     direct_get = f"$JS.API.DIRECT.GET.{complaint.stream}"
     if entry_subjects := written_subjects(complaint):
         direct_get += f".{entry_subjects[0]}"
     for used_get, other_get, allow_direct in ((leader_get, direct_get, "false"), (direct_get, leader_get, "true")):
-        if needed.subject.lower() == used_get.lower() and not denying_setting(context, user, "publish", other_get):
+        if denied_subject.lower() == used_get.lower() and not denying_setting(context, user, "publish", other_get):
             return f"Libraries use this kind of get because the stream has allow_direct = {allow_direct}."
-
-    is_stream_absent = complaint.stream and context.stream is None and not gaps_in_streams(context)
-    if is_stream_absent:
-        similar_names = suggest_names(complaint.stream, listed_streams(context), lead=MISSPELT)
-        return f"The account has no {complaint.stream_words}. {similar_names}" if similar_names else ""
     return ""
+
+
+def _misspelt_stream(context: RequestContext) -> str:
+    """Return a sentence with similar names if the complaint's stream is known not to exist; else an empty string."""
+    complaint = context.complaint
+    is_stream_absent = complaint.stream and context.stream is None and not gaps_in_streams(context)
+    if not is_stream_absent:
+        return ""
+    similar_names = suggest_names(complaint.stream, listed_streams(context), lead=MISSPELT)
+    return f"The account has no {complaint.stream_words}. {similar_names}" if similar_names else ""
 
 
 def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str) -> str:
@@ -157,12 +176,20 @@ def denying_setting(context: RequestContext, user: Jwt, verb: str, subject: str)
 
     rules = permissions.publish if verb == "publish" else permissions.subscribe
     field = f"{prefix}{verb[:3]}"  # a JWT calls them pub and sub
-    if denying_patterns := [pattern for pattern in rules.deny or () if _permission_matches(pattern, subject)]:
-        return f"The JWT of {owner} has {field}.deny = {denying_patterns[0]}."
-    # a pattern with a space names a queue group, and allows only subscriptions in that group
-    if rules.allow and not any(_permission_matches(pattern, subject) and " " not in pattern for pattern in rules.allow):
+    for pattern in rules.deny or ():
+        if _permission_matches(pattern, subject):
+            return f"The JWT of {owner} has {field}.deny = {pattern}."
+    if rules.allow and not _is_allowed_by(rules.allow, subject):
         return f"The JWT of {owner} has {field}.allow = {first_few(rules.allow, 4)}."
     return ""
+
+
+def _is_allowed_by(patterns: Collection[str], subject: str) -> bool:
+    """Tell whether one of the patterns of an allow list permits a subject.
+
+    A pattern with a space names a queue group. It allows only subscriptions in that group, so it does not count.
+    """
+    return any(_permission_matches(pattern, subject) and " " not in pattern for pattern in patterns)
 
 
 def _denial_by_response_claim(rights: Mapping[str, Any], subject: str, owner: str, prefix: str) -> str:
@@ -205,15 +232,25 @@ def _reported_violation(context: RequestContext) -> Iterator[Note]:
     denials = [event for _, event in _recent_denials(context)]
     subject = _subject_as_logged(reported_subject, denials)
 
-    account_users = [user for user in known_users(context) if user.account == context.complaint.account]
-    denied_users = [user for user in account_users if denying_setting(context, user.jwt, verb, subject)]
+    denied_users = _users_denied(context, verb, subject)
     if not denied_users:
         return
-    logged_clients = {event.peer for event in denials if event.about.endswith(f" {subject}")}
-    logged_users = [user for user in denied_users if _is_named_in_log(user, logged_clients)]
+    logged_users = _users_logged_as_denied(denied_users, subject, denials)
     blamed_user = logged_users[0] if logged_users else denied_users[0]
     is_sure = bool(logged_users) or len(denied_users) == 1
     yield _missing_permission(context, blamed_user.jwt, _NeededPermission(verb, subject, is_sure))
+
+
+def _users_denied(context: RequestContext, verb: _Verb, subject: str) -> list[KnownUser]:
+    """Return the known users of the complaint's account that may not publish or subscribe to a subject."""
+    account_users = [user for user in known_users(context) if user.account == context.complaint.account]
+    return [user for user in account_users if denying_setting(context, user.jwt, verb, subject)]
+
+
+def _users_logged_as_denied(users: list[KnownUser], subject: str, denials: list[LogEvent]) -> list[KnownUser]:
+    """Return those ``users`` that one of the logged ``denials`` names for a subject."""
+    logged_clients = {event.peer for event in denials if event.about.endswith(f" {subject}")}
+    return [user for user in users if _is_named_in_log(user, logged_clients)]
 
 
 def _subject_as_logged(reported_subject: str, denials: list[LogEvent]) -> str:
@@ -253,7 +290,7 @@ def _logged_violations(context: RequestContext) -> Iterator[Note]:
     account_clients = context.client_names(of_user=False)
     are_clients_unknown = not answered(live.clients)
     is_permission_error = context.error.links == ("permission",)
-    has_subscriber = bool(live.hops and subscriptions_in(live.hops[-1].subscriptions))
+    lacks_subscriber = _lacks_subscriber(context)
     users = known_users(context)
 
     for node, event in denials:
@@ -262,11 +299,18 @@ def _logged_violations(context: RequestContext) -> Iterator[Note]:
         if is_of_doctor or not _is_denial_of_request(context, verb, subject):
             continue
         # a denied subscription of any client in the account can explain why the subject has no subscriber
-        may_be_missing_subscriber = verb == "subscribe" and context.complaint.subject and not has_subscriber
+        may_be_missing_subscriber = verb == "subscribe" and lacks_subscriber
         involved_clients = account_clients if may_be_missing_subscriber else user_clients
         is_involved = event.peer in involved_clients
         if is_involved or are_clients_unknown:
             yield _logged_violation_note(context, node, event, users, is_sure=is_involved or is_permission_error)
+
+
+def _lacks_subscriber(context: RequestContext) -> bool:
+    """Tell whether the complaint names a subject, and no subscription was seen at the end of that subject's path."""
+    hops = context.live.hops
+    has_subscriber = bool(hops and subscriptions_in(hops[-1].subscriptions))
+    return bool(context.complaint.subject) and not has_subscriber
 
 
 def _logged_violation_note(
@@ -327,25 +371,36 @@ def _needed_permissions(context: RequestContext, permissions: Permissions) -> It
     complaint = context.complaint
     subject = _requested_subject(context)
     subscribable_patterns = permissions.subscribe.allow or ()
-    if subject:
-        seems_subscriber = not complaint.error and any(overlap(pattern, subject) for pattern in subscribable_patterns)
-        is_subscription_error = re.search(r"(?i)subscription (to|violation)", complaint.error)
-        # a consumer's client publishes only to $ subjects, such as the API; any other subject is one that it reads
-        may_publish = subject.startswith("$") or not complaint.consumer
-        if seems_subscriber or is_subscription_error:
-            yield _NeededPermission("subscribe", subject, is_sure=bool(complaint.subject))
-        elif may_publish:
-            yield _NeededPermission("publish", subject, is_sure=bool(complaint.subject))
+    if subject and (verb := _likely_verb(complaint, subject, subscribable_patterns)):
+        yield _NeededPermission(verb, subject, is_sure=bool(complaint.subject))
 
     may_expect_reply = complaint.stream or complaint.error or not subject
     if may_expect_reply:
         # _INBOX.x.* stands for the default inbox, which a client with another inbox prefix does not need
-        has_custom_inbox = any(
-            pattern.startswith("_") or "inbox" in pattern.lower() for pattern in subscribable_patterns
-        )
-        yield _NeededPermission("subscribe", "_INBOX.x.*", is_sure=bool(complaint.error) and not has_custom_inbox)
+        needs_default_inbox = bool(complaint.error) and not _may_have_custom_inbox(subscribable_patterns)
+        yield _NeededPermission("subscribe", "_INBOX.x.*", is_sure=needs_default_inbox)
     if complaint.stream:
         yield from _jetstream_permissions(context)
+
+
+def _likely_verb(complaint: Complaint, subject: str, subscribable_patterns: Collection[str]) -> _Verb | None:
+    """Guess whether the client subscribes or publishes to a subject; ``None`` if it does neither.
+
+    It subscribes if its error says so, or if it has no error and its allow list covers the subject. A client of a
+    consumer publishes only to subjects that begin with $, such as the API. It reads others through the consumer.
+    """
+    seems_subscriber = not complaint.error and any(overlap(pattern, subject) for pattern in subscribable_patterns)
+    is_subscription_error = re.search(r"(?i)subscription (to|violation)", complaint.error)
+    if seems_subscriber or is_subscription_error:
+        return "subscribe"
+    if subject.startswith("$") or not complaint.consumer:
+        return "publish"
+    return None
+
+
+def _may_have_custom_inbox(subscribable_patterns: Collection[str]) -> bool:
+    """Tell whether a user may subscribe to something that looks like an inbox, such as ``_REPLY.>``."""
+    return any(pattern.startswith("_") or "inbox" in pattern.lower() for pattern in subscribable_patterns)
 
 
 def _requested_subject(context: RequestContext) -> str:

@@ -78,12 +78,12 @@ def counted_pulls(before: Counters, after: Counters, stream: str) -> dict[str, i
 def count_unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Counters], *, is_steady: bool) -> int:
     """Return a lower bound for the number of pulls and direct gets that had no subscriber; 0 if it is unknown.
 
-    The account's import of ``$JS.API.>`` counts every request. From that, subtract the ordinary API requests, which the
-    system account receives, and the pulls and direct gets that a consumer or a stream has received.
+    The account's import of ``$JS.API.>`` counts every request. From that total, subtract the ordinary API requests, and
+    the pulls and direct gets that a consumer or a stream has received.
 
-    ``outer`` and ``inner`` are the readings at the start and the end of two nested periods. Servers are not read at the
-    same moment, so the total is from the inner period, and the subtracted counts are from the outer one. ``is_steady``
-    means that no consumer was created or deleted.
+    ``outer`` and ``inner`` are the readings at the start and the end of two nested periods. The servers are not read at
+    the same moment. To keep the result a lower bound, the total is from the shorter period, and the subtracted counts
+    are from the longer one. ``is_steady`` means that no consumer was created or deleted.
     """
     outer_start, outer_end = outer
     inner_start, inner_end = inner
@@ -93,21 +93,35 @@ def count_unreceived(outer: tuple[Counters, Counters], inner: tuple[Counters, Co
     if not system_increases or outer_increases is None or inner_increases is None:
         return 0  # a counter has gone or has started again, or the system account has none
 
-    # the system account receives each API request on every server
+    # the system account receives each ordinary API request on every server
     api_request_count = max(system_increases.values())
-    imports = [subscription for subscription in inner_increases if subscription.subject == _API]
-    # each server has one import, so a further subscription to its subject is a client's
-    has_other_subscriber = len(imports) > len({subscription.node for subscription in imports})
-    # an API request may have deleted a consumer, and with it the count of its pulls
-    may_have_lost_counter = api_request_count and not is_steady
-    if has_other_subscriber or may_have_lost_counter:
+    if api_request_count and not is_steady:
+        return 0  # one of these requests may have deleted a consumer, and with it the count of its pulls
+    total_count = _count_imported(inner_increases)
+    if total_count is None:
         return 0
-
-    total_count = sum(inner_increases[subscription] for subscription in imports)
-    received_count = sum(count for subscription, count in outer_increases.items() if subscription.subject != _API)
-    # a request that has a subscriber passes the import of each server that it is routed to
     server_count = len({subscription.node for subscription in system_increases})
-    return max(0, total_count - api_request_count - server_count * received_count)
+    return max(0, total_count - api_request_count - _count_received(outer_increases, server_count))
+
+
+def _count_imported(increases: dict[_Subscription, int]) -> int | None:
+    """Return how many requests have passed an account's imports of ``$JS.API.>`` on all servers.
+
+    Each server has one such import. A second subscription to that subject is a client's, and cannot be told from the
+    import, so the result is then ``None``.
+    """
+    imports = [subscription for subscription in increases if subscription.subject == _API]
+    if len(imports) > len({subscription.node for subscription in imports}):
+        return None
+    return sum(increases[subscription] for subscription in imports)
+
+
+def _count_received(increases: dict[_Subscription, int], server_count: int) -> int:
+    """Return how often, at most, the imports have counted the pulls and direct gets that reached a subscriber.
+
+    Such a request passes the import of each server that it is routed to, so it can be counted once on every server.
+    """
+    return server_count * sum(count for subscription, count in increases.items() if subscription.subject != _API)
 
 
 def _increases(before: dict[_Subscription, int], after: dict[_Subscription, int]) -> dict[_Subscription, int] | None:

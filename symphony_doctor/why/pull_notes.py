@@ -53,19 +53,36 @@ def without_delivery(context: RequestContext, consumer: ConsumerState) -> Iterat
     If its pulls are unknown, the cause is that it has limits which can refuse them. If `--listen` has counted pulls,
     the cause is that they got no message. Yield nothing if a pause or a refused pull explains the consumer already.
     """
-    complaint = context.complaint
     listened = context.live.listened
     watched = listened.consumers.get(consumer.name) if listened else None
-    is_publish = complaint.subject and not complaint.subject.startswith("$JS.") and not complaint.consumer
-    is_push_consumer = consumer.config.get("deliver_subject")
-    is_explained = consumer.paused or (watched and watched.refusals)
-    if is_publish or is_push_consumer or is_explained:
+    if _is_about_publishing(context) or not _has_unpulled_messages(consumer):
         return
-    if not consumer.num_pending or consumer.num_waiting:
-        return  # it has nothing to deliver, or has accepted a pull
-
-    # pulls that were watched have been compared with the limits, and broke none
+    if consumer.paused or (watched and watched.refusals):
+        return
+    # the doctor has compared each pull that it has watched with the consumer's limits
     are_pulls_compared = watched is not None and watched.pulls > 0
+    yield from _explain_unpulled_messages(context, consumer, are_pulls_compared=are_pulls_compared)
+
+
+def _is_about_publishing(context: RequestContext) -> bool:
+    """Tell whether the complaint names a subject outside the JetStream API, and no consumer."""
+    complaint = context.complaint
+    return bool(complaint.subject) and not complaint.subject.startswith("$JS.") and not complaint.consumer
+
+
+def _has_unpulled_messages(consumer: ConsumerState) -> bool:
+    """Tell whether a pull consumer has messages to deliver, but no pull is waiting for them."""
+    is_push_consumer = bool(consumer.config.get("deliver_subject"))
+    return not is_push_consumer and bool(consumer.num_pending) and not consumer.num_waiting
+
+
+def _explain_unpulled_messages(
+    context: RequestContext, consumer: ConsumerState, *, are_pulls_compared: bool
+) -> Iterator[Note]:
+    """Yield that a consumer got pulls and delivered nothing, or, if its pulls are unknown, that it can refuse them.
+
+    ``are_pulls_compared`` means that the doctor has seen the pulls, and that they broke no limit of the consumer.
+    """
     pull_count = count_of_pulls(context, consumer.name)
     if pull_count is None:
         # the pulls were neither watched nor counted, as without --listen

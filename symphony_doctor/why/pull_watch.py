@@ -95,10 +95,13 @@ class StreamWatch:
         is_gone = advisory.action == "delete" or advisory.type.endswith("consumer_quorum_lost")
         has_new_leader = advisory.type.endswith("consumer_leader_elected")
         if is_created or is_gone or has_new_leader:
-            for name, watch in self._watches.items():
-                # an advisory without a consumer is about the stream, and so concerns all its consumers
-                if advisory.consumer in {"", name}:
-                    watch.check_now(is_gone=is_gone)
+            self._check_watches_now(advisory.consumer, is_gone=is_gone)
+
+    def _check_watches_now(self, consumer: str, *, is_gone: bool) -> None:
+        """Make the watch of a consumer read it again. An empty name stands for all consumers of the stream."""
+        for name, watch in self._watches.items():
+            if consumer in {"", name}:
+                watch.check_now(is_gone=is_gone)
 
     async def stop(self) -> None:
         """End the subscriptions."""
@@ -343,8 +346,8 @@ class _ConsumerWatch:
     async def _min_size_of_next(self, state: ConsumerState) -> int:
         """Return a lower bound for the bytes of the consumer's next message, as the max_bytes of a pull counts them.
 
-        That count includes the reply subject for the acknowledgement, which alone is the bound if the message cannot
-        be read. With several filters, the next message is the match with the lowest sequence. No content is kept.
+        The server counts the message and the reply subject for its acknowledgement. If the doctor cannot read the
+        message as it will be delivered, the bound is the size of that subject alone.
         """
         config = state.config
         ack_bytes = _SHORTEST_ACK_BYTES + len(self._stream) + len(self._name)
@@ -353,9 +356,15 @@ class _ConsumerWatch:
         delivers_as_stored = config.get("deliver_policy") != "last_per_subject" and not config.get("headers_only")
         if not (delivers_as_stored and self._client.can_publish(get_subject)):
             return ack_bytes
+        return ack_bytes + await self._read_size_of_next(state, get_subject)
 
-        single_filter = config.get("filter_subject") or ">"
-        filters = config.get("filter_subjects") or [single_filter]
+    async def _read_size_of_next(self, state: ConsumerState, get_subject: str) -> int:
+        """Get the next message of a consumer from its stream, and return its size in bytes; 0 if there is none.
+
+        Each filter of the consumer needs its own get. The match with the lowest sequence is the next message.
+        """
+        single_filter = state.config.get("filter_subject") or ">"
+        filters = state.config.get("filter_subjects") or [single_filter]
         last_delivered = state.delivered.stream_seq if state.delivered else 0
         size_by_sequence = {}
         for pattern in filters:
@@ -368,10 +377,7 @@ class _ConsumerWatch:
                 self._listened.has_own_errors = True
             else:
                 size_by_sequence[message.seq] = len(message.subject) + len(message.hdrs) + len(message.data)
-        if not size_by_sequence:
-            return ack_bytes
-        next_sequence = min(size_by_sequence)
-        return ack_bytes + size_by_sequence[next_sequence]
+        return size_by_sequence[min(size_by_sequence)] if size_by_sequence else 0
 
 
 async def _request(client: Client, subject: str, body: bytes = b"") -> bytes:

@@ -165,22 +165,31 @@ class Contents(Struct, frozen=True):
     orphan_age: float | None = None
 
     def orphaned_chunks(self) -> Counter[str]:
-        """Count the chunks that no object refers to, by subject. Empty unless all descriptions are understood."""
+        """Count the chunks that no object refers to, by subject. Empty unless all descriptions are understood.
+
+        Chunks are matched to objects by their upload ID alone. In a store that was restored under another name, the
+        rest of the subject can still have the old name.
+        """
         if isinstance(self.subjects, Missing) or not self.has_all_descriptions:
             return Counter()
-        objects = [sample for sample in self.samples if sample.operation is Operation.WRITTEN]
-        descriptions = [sample.description for sample in objects if sample.description]
-        if len(descriptions) < len(objects):
+        used_uploads = self._used_upload_ids()
+        if used_uploads is None:
             return Counter()
-        # compare only the upload IDs: in a store that was restored under another name, the subjects have the old name
-        used_uploads = {_upload_id(description.chunk_subject) for description in descriptions}
         orphans = Counter[str]()
         for subject, count in self.subjects.value.items():
-            # an orphan's subject is offered for a purge, in which a wildcard would delete other chunks too
+            # The doctor offers to purge an orphan's subject. With a wildcard, that would delete other chunks too.
             is_chunk = is_chunk_subject(subject.encode()) and not has_wildcard(subject)
             if is_chunk and _upload_id(subject) not in used_uploads:
                 orphans[subject] = count
         return orphans
+
+    def _used_upload_ids(self) -> set[str] | None:
+        """Return the upload IDs of all objects that exist; ``None`` if the description of one was not understood."""
+        objects = [sample for sample in self.samples if sample.operation is Operation.WRITTEN]
+        descriptions = [sample.description for sample in objects if sample.description]
+        if len(descriptions) < len(objects):
+            return None
+        return {_upload_id(description.chunk_subject) for description in descriptions}
 
 
 def _upload_id(chunk_subject: str) -> str:

@@ -38,25 +38,34 @@ class StoredInquiry:
     async def read(self, live: LiveEvidence, user: Client | None) -> None:
         """Add to ``live`` the key or object that the complaint names, and the contents of its stream if that is full.
 
-        The contents are also read if the account is nearly full, or if single subjects can refuse messages. ``user`` is
-        logged in to the account of the complaint; ``None`` if no login has succeeded.
+        ``user`` is logged in to the account of the complaint; ``None`` if no login has succeeded.
         """
         complaint = self._complaint
         self._user = user
         if not (complaint.account and complaint.stream):
             return
-        login_failures = [login.failure for login in live.logins.values() if login.failure]
-        if user is None and login_failures:
-            self._own_clients[complaint.account] = login_failures[0]  # so that no further login is tried
-
+        if user is None:
+            self._remember_failed_login(live)
         stream = self._cluster.stream(complaint.account, complaint.stream)
         if complaint.entry and complaint.stream.startswith(("KV_", "OBJ_")):
             live.entry = await self._read_entry(stream)
+        await self._read_contents_if_full(live, stream)
 
+    def _remember_failed_login(self, live: LiveEvidence) -> None:
+        """Record the first failure of a login to the complaint's account, if any, so that no further one is tried."""
+        login_failures = [login.failure for login in live.logins.values() if login.failure]
+        if login_failures:
+            self._own_clients[self._complaint.account] = login_failures[0]
+
+    async def _read_contents_if_full(self, live: LiveEvidence, stream: Stream | None) -> None:
+        """Add the contents of a stream to ``live`` if they can explain why it refuses messages.
+
+        That is so if the stream is full, if its account is nearly full, or if single subjects can be full.
+        """
         state = retention.led_state(stream)
         if state is None:
             return  # no leader has reported the stream's size
-        error = known_error(complaint.error) or KnownError()
+        error = known_error(self._complaint.error) or KnownError()
         is_stream_full = reached_limit(state, error) is not None
         is_account_full = isinstance(live.usage, Seen) and is_nearly_full(live.usage.value)
         is_full = is_stream_full or is_account_full
@@ -93,17 +102,21 @@ class StoredInquiry:
     async def _open_reader(self, account: str, stream: str) -> StreamReader | Missing:
         """Return a reader for a stream, or the reason why no login to its account has succeeded.
 
-        A login that may read everything is preferred: first the user's, then the doctor's own, which is tried once
-        for each account. If neither may, the user's login is used, or without one the doctor's.
+        A login that may read everything is preferred: first the user's, then the doctor's own. If neither may read
+        everything, the user's login is used. Without a user, the doctor's own login is used in any case.
         """
         user = self._user if account == self._complaint.account else None
         if user is not None and StreamReader(user, stream).can_read_all:
             return StreamReader(user, stream)
-        if account not in self._own_clients:
-            self._own_clients[account] = await self._log_in(account)
-        own_client = self._own_clients[account]
+        own_client = await self._own_client(account)
         if user is None:
             return own_client if isinstance(own_client, Missing) else StreamReader(own_client, stream)
         if isinstance(own_client, Client) and StreamReader(own_client, stream).can_read_all:
             return StreamReader(own_client, stream)
         return StreamReader(user, stream)
+
+    async def _own_client(self, account: str) -> Client | Missing:
+        """Return the doctor's own login to an account, or why it has failed. It is tried only once for each account."""
+        if account not in self._own_clients:
+            self._own_clients[account] = await self._log_in(account)
+        return self._own_clients[account]

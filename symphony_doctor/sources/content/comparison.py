@@ -126,13 +126,20 @@ class ReplicaComparison:
             if between_blocks:
                 self._load_next_blocks(between_blocks)
                 continue
-            exhausted = [reader for reader in unfinished if not reader.has_messages]
-            for reader in exhausted:
-                reader.finish(self._retention, reads_index=reader.replica.files.is_local or self._effort.is_requested)
-                unfinished.remove(reader)
+            unfinished = self._finish_exhausted(unfinished)
             if unfinished:
                 self._compare(unfinished)
+        return self._collect_faults()
 
+    def _finish_exhausted(self, readers: list[ReplicaReader]) -> list[ReplicaReader]:
+        """Finish the readers that have no messages left, and return the others."""
+        exhausted = [reader for reader in readers if not reader.has_messages]
+        for reader in exhausted:
+            reader.finish(self._retention, reads_index=reader.replica.files.is_local or self._effort.is_requested)
+        return [reader for reader in readers if reader not in exhausted]
+
+    def _collect_faults(self) -> dict[ReplicaReader, dict[int, MessageFault]]:
+        """Decide for each suspect message which replicas are at fault. Return their faults by sequence."""
         faults: dict[ReplicaReader, dict[int, MessageFault]] = {reader: {} for reader in self.readers}
         for suspect in self._suspects.values():
             for reader, fault in (*self._faults_of_differing(suspect), *self._faults_of_lacking(suspect)):
@@ -140,9 +147,16 @@ class ReplicaComparison:
         return faults
 
     def _load_next_blocks(self, readers: list[ReplicaReader]) -> None:
-        """Move some readers to their next block. Identical blocks are read as one."""
+        """Move some readers to their next block. A block that is identical on several of them is parsed only once."""
+        contents = self._fetch_next_blocks(readers)
+        for content in contents:
+            other_versions = [other for other in contents if other is not content and other.number == content.number]
+            self._check_and_enter(content, other_versions)
+
+    def _fetch_next_blocks(self, readers: list[ReplicaReader]) -> list[_BlockContent]:
+        """Fetch the next block of each reader. Return each distinct content, with the readers that have it."""
         contents: list[_BlockContent] = []
-        # local replicas first: with their bytes at hand, another host need only send a digest
+        # Local replicas are read first. Another host then only has to send a digest to show that it has the same bytes.
         for reader in sorted(readers, key=lambda reader: not reader.replica.files.is_local):
             file = reader.queue.popleft()
             self._effort.spend(self._config.name, file.size)
@@ -153,28 +167,38 @@ class ReplicaComparison:
             content.readers.append(reader)
             if content not in contents:
                 contents.append(content)
-        for content in contents:
-            other_versions = [other for other in contents if other is not content and other.number == content.number]
-            self._check_and_enter(content, other_versions)
+        return contents
 
     def _fetch_content(
         self, reader: ReplicaReader, file: BlockFile, loaded: list[_BlockContent]
     ) -> _BlockContent | None:
-        """Return the content of a block: an equal one of those ``loaded``, else a new one; ``None`` if unreadable.
+        """Return the content of a block file; ``None`` if it cannot be read.
 
-        If there are replicas to compare with, only the digest of a block on another host is fetched.
+        If another replica has the same content among those already ``loaded``, that object is returned, so that the
+        readers share it. Blocks are compared by their digest if there is one, and otherwise by their bytes.
         """
         candidates = [content for content in loaded if content.number == file.number]
-        if len(self.readers) > 1:
-            digest = file.digest or reader.replica.files.digest(reader.replica.path(f"{file.number}.blk"))
-            if digest:
-                equal = next((content for content in candidates if content.digest == digest), None)
-                return equal or _BlockContent(file, None, digest)
+        if digest := self._remote_digest(reader, file):
+            for content in candidates:
+                if content.digest == digest:
+                    return content
+            return _BlockContent(file, None, digest)
         data = self._read(reader, file.number)
         if data is None:
             return None
-        equal = next((content for content in candidates if content.data == data), None)
-        return equal or _BlockContent(file, data)
+        for content in candidates:
+            if content.data == data:
+                return content
+        return _BlockContent(file, data)
+
+    def _remote_digest(self, reader: ReplicaReader, file: BlockFile) -> str:
+        """Return the digest that another host computes for a block, which saves the transfer of its bytes.
+
+        It is empty for a local block, or if the stream has no other replica to compare the digest with.
+        """
+        if len(self.readers) <= 1:
+            return ""
+        return file.digest or reader.replica.files.digest(reader.replica.path(f"{file.number}.blk"))
 
     def _read(self, reader: ReplicaReader, number: int) -> bytes | None:
         """Return the bytes of a block. If it cannot be read, make the reader skip it, and return ``None``."""
@@ -193,25 +217,33 @@ class ReplicaComparison:
         without parsing, unless its checksums are due, or its messages could explain an earlier suspect.
         """
         readers = content.readers
-        has_twin = len(readers) > 1
+        is_shared = len(readers) > 1
         checksums = self._checksums_for(content, others)
         if checksums is None:
             for reader in readers:
                 reader.unchecked += content.size
-                reader.is_unconfirmed |= not has_twin
-        is_on_all_replicas = has_twin and len(readers) == len(self.readers)
-        if checksums is None and is_on_all_replicas and not self._suspects:
-            for reader in readers:
-                reader.skip()
-            return
+                reader.is_unconfirmed |= not is_shared
+            is_on_all_replicas = is_shared and len(readers) == len(self.readers)
+            if is_on_all_replicas and not self._suspects:
+                for reader in readers:
+                    reader.skip()
+                return
+        self._parse_and_enter(content, checksums)
 
+    def _parse_and_enter(self, content: _BlockContent, checksums: Checksums | None) -> None:
+        """Parse a block, and make it the current one of its readers. If it cannot be read, they all skip it.
+
+        If only the digest of the block is known so far, its bytes are fetched from the first reader's node.
+        """
+        readers = content.readers
         data = content.data if content.data is not None else self._read(readers[0], content.number)
-        block = self._parse(data, content.number, checksums) if data is not None else None
-        for reader in readers:
-            if block is not None:
-                reader.enter(block)
-            else:
+        if data is None:
+            for reader in readers:
                 reader.lose(readers[0].failure)
+            return
+        block = self._parse(data, content.number, checksums)
+        for reader in readers:
+            reader.enter(block)
 
     def _checksums_for(self, content: _BlockContent, others: list[_BlockContent]) -> Checksums | None:
         """Return the function with which the checksums of a block are computed; ``None`` to leave them unchecked.
@@ -253,37 +285,52 @@ class ReplicaComparison:
         return block
 
     def _compare(self, readers: list[ReplicaReader]) -> None:
-        """Compare the messages of the readers up to the end of the block that ends first, and move the readers there.
-
-        A message becomes a suspect if the readers differ in it, or if another replica has ended before it.
-        """
+        """Compare the readers' messages up to the end of the block that ends first, and move the readers there."""
         blocks = {reader: reader.block for reader in readers if reader.block is not None}
         until = min(block.sequences[-1] for block in blocks.values())
         spans = {
             reader: _Span(block, range(reader.position, bisect_right(block.sequences, until)))
             for reader, block in blocks.items()
         }
-        ended = [reader for reader in self.readers if reader not in blocks and reader.failure is None]
-        can_differ = bool(ended) or len(set(blocks.values())) > 1
-        digests = _message_digests(spans) if can_differ else {}
-        differing = _differing_sequences(digests, has_ended_replica=bool(ended))
-
-        if differing or self._suspects_by_subject:
-            for sequence, (block, position) in _messages_in_order(spans.values()):
-                if self._suspects_by_subject:
-                    self._apply_later_message(block, position)
-                if sequence in differing and sequence not in self._tombstones_ahead:
-                    self._note_suspect(sequence, digests, ended)
+        self._compare_spans(spans)
 
         for reader, span in spans.items():
             reader.position = max(reader.position, span.positions.stop)
         self._compared_until = until
         self._tombstones_ahead = {sequence for sequence in self._tombstones_ahead if sequence > until}
 
+    def _compare_spans(self, spans: Mapping[ReplicaReader, _Span]) -> None:
+        """Compare the messages that the readers have in one range of sequences, and update the suspects.
+
+        A replica without a span has ended before these messages. If none has ended and all share one block, no message
+        can differ, so none is hashed.
+        """
+        ended = [reader for reader in self.readers if reader not in spans and reader.failure is None]
+        distinct_blocks = {span.block for span in spans.values()}
+        digests = _message_digests(spans) if ended or len(distinct_blocks) > 1 else {}
+        differing = _differing_sequences(digests, has_ended_replica=bool(ended))
+        if differing or self._suspects_by_subject:
+            self._update_suspects(spans.values(), differing, digests, ended)
+
+    def _update_suspects(
+        self, spans: Iterable[_Span], differing: set[int], digests: _Digests, ended: list[ReplicaReader]
+    ) -> None:
+        """Go through some messages in the order of their sequences, and add or drop suspects.
+
+        Each message may replace an earlier suspect on its subject. It becomes a suspect itself if the replicas differ
+        in it (``differing``), unless a tombstone shows that it was removed on purpose.
+        """
+        for sequence, (block, position) in _messages_in_order(spans):
+            if self._suspects_by_subject:
+                self._apply_later_message(block, position)
+            if sequence in differing and sequence not in self._tombstones_ahead:
+                self._note_suspect(sequence, digests, ended)
+
     def _note_suspect(self, sequence: int, digests: _Digests, ended: Iterable[ReplicaReader]) -> None:
         """Record a message in which the replicas differ, unless a removal or its expiry explains the difference.
 
         ``digests`` have the messages of the replicas that are being read. The ``ended`` replicas have no further ones.
+        A version is a group of readers that have the message with the same content; the largest group comes first.
         """
         readers_by_digest = by_key((messages.get(sequence), reader) for reader, messages in digests.items())
         lacking = readers_by_digest.pop(None, [])
@@ -292,14 +339,36 @@ class ReplicaComparison:
         block, position = records[0]
         lacking += (reader for reader in ended if _should_have(reader, sequence, block.time(position)))
 
-        has_one_version = len(versions) == 1
-        if has_one_version and not lacking:
+        if len(versions) == 1 and not lacking:
             return  # the replicas that have ended are only behind
-        if any(reader.has_removed(sequence) for reader in chain.from_iterable(versions)):
-            return
-        if has_one_version and self._retention.may_have_expired(block.record(position), block.time(position)):
-            return
+        if not self._is_removed_or_expired(sequence, versions, block, position):
+            self._add_suspect(sequence, versions, lacking, records)
 
+    def _is_removed_or_expired(
+        self, sequence: int, versions: list[list[ReplicaReader]], block: MessageBlock, position: int
+    ) -> bool:
+        """Tell whether the replicas may differ in a message because it was removed on purpose, or has expired.
+
+        ``versions`` groups the readers that have the message by its content. Expiry explains only that some replicas
+        lack it, and not that its content differs.
+        """
+        if any(reader.has_removed(sequence) for reader in chain.from_iterable(versions)):
+            return True
+        return len(versions) == 1 and self._retention.may_have_expired(block.record(position), block.time(position))
+
+    def _add_suspect(
+        self,
+        sequence: int,
+        versions: list[list[ReplicaReader]],
+        lacking: list[ReplicaReader],
+        records: list[tuple[MessageBlock, int]],
+    ) -> None:
+        """Track a message in which the replicas differ. If too many are tracked, mark the comparison as incomplete.
+
+        ``versions`` groups the readers by the content of the message, and ``records`` has the block and the position
+        of each version. If the versions were stored at different times, they are different messages: the stream has
+        forked.
+        """
         is_forked = len({block.time(position) for block, position in records}) > 1
         if is_forked:
             # a node that is down can have an older stream of the same name
@@ -308,7 +377,8 @@ class ReplicaComparison:
             self.is_complete = False
         elif versions:
             subjects = [block.subject(position) for block, position in records]
-            # a damaged length of the subject can reach into the body, so without two equal records the shortest counts
+            # If two replicas agree, their subject is right. Otherwise take the shortest, because a damaged length field
+            # can make the subject include a part of the body.
             subject = subjects[0] if len(versions[0]) > 1 else min(subjects, key=len)
             self._track(Suspect(sequence, subject, versions, lacking, is_forked))
 
@@ -328,11 +398,17 @@ class ReplicaComparison:
             chunks = chunk_subject(self._config.name, subject, block.record(position))
             if chunks is not None and chunks in self._suspects_by_subject:
                 self.descriptions[chunks] = subject
-        earlier_suspects = self._suspects_by_subject.get(subject)
-        if not earlier_suspects:
-            return
+        if self._suspects_by_subject.get(subject):
+            self._drop_replaced_suspects(subject, is_rollup=b"Nats-Rollup" in block.record(position))
+
+    def _drop_replaced_suspects(self, subject: bytes, *, is_rollup: bool) -> None:
+        """Count one newer message on a subject, and drop the suspects on that subject which it replaces.
+
+        A rollup replaces all earlier messages. Otherwise, in a stream that keeps 5 messages for each subject, a suspect
+        is replaced by the fifth newer message. The replicas need not agree on a message that has been replaced.
+        """
+        earlier_suspects = self._suspects_by_subject[subject]
         limit = self._retention.per_subject
-        is_rollup = b"Nats-Rollup" in block.record(position)
         if not limit and not is_rollup:
             return
         for suspect in earlier_suspects:
@@ -358,23 +434,37 @@ class ReplicaComparison:
         messages at the same sequence.
         """
         with_message = list(chain.from_iterable(suspect.versions))
-        # a removal needs a majority, so a minority can merely be behind
+        # A removal needs a majority. So a minority that has the message may just not have applied the removal yet.
         is_majority = 2 * len(with_message) > max(self._config.num_replicas, len(self.readers))
-        # with a limit for each subject, the message that replaced it can be gone without a trace
-        is_surely_not_replaced = not self._retention.per_subject or any(
-            other.shows_all_after(suspect.sequence) for other in with_message
-        )
+        may_be_replaced = self._may_be_replaced(suspect.sequence, with_message)
         for reader in suspect.lacking:
-            if reader.failure is not None:
-                continue  # it was not read to its end
-            is_oldest = reader.first is None or suspect.sequence < reader.first
-            may_be_trimmed = is_oldest and self._retention.is_trimmed
-            if may_be_trimmed and not all(other.is_at_rest and other.last >= reader.last for other in with_message):
-                continue  # a limit may have removed it, and the other replicas are not as far yet
-            if reader.damage or (is_majority and is_surely_not_replaced):
+            was_read_completely = reader.failure is None
+            if not was_read_completely or self._may_be_trimmed(suspect.sequence, reader, with_message):
+                continue
+            if reader.damage or (is_majority and not may_be_replaced):
                 yield reader, MessageFault(suspect.subject)
             elif any(_reports_more(other, reader) for other in with_message):
                 yield reader, MessageFault(suspect.subject, is_contested=not is_majority)
+
+    def _may_be_replaced(self, sequence: int, with_message: list[ReplicaReader]) -> bool:
+        """Tell whether a newer message on the same subject may have replaced a message, and then vanished itself.
+
+        That needs a limit for each subject. It is ruled out if one of the replicas shows all later messages.
+        """
+        return bool(self._retention.per_subject) and not any(
+            reader.shows_all_after(sequence) for reader in with_message
+        )
+
+    def _may_be_trimmed(self, sequence: int, lacking: ReplicaReader, with_message: list[ReplicaReader]) -> bool:
+        """Tell whether a limit of the stream may have removed a message from one replica, but not yet from the others.
+
+        A limit removes the oldest messages, so the ``lacking`` replica must have none before this one. And one of the
+        replicas that still have the message must be behind it, or be in the middle of a write.
+        """
+        is_oldest = lacking.first is None or sequence < lacking.first
+        if not is_oldest or not self._retention.is_trimmed:
+            return False
+        return not all(other.is_at_rest and other.last >= lacking.last for other in with_message)
 
 
 def _message_digests(spans: Mapping[ReplicaReader, _Span]) -> _Digests:

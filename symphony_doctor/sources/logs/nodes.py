@@ -51,19 +51,7 @@ async def with_logs(
     """
     if not request.read_logs:
         return without_logs(files, _NO_LOGS)
-    history_since = request.history_since
-    log_request = request
-    if history_since is not None:
-        log_request = replace(request, seconds=max(request.seconds, _HISTORY_SECONDS))
-
-    node_reads = (
-        _read_within_limits(log_request, node, node_files, hosts, mask)
-        for node, node_files in zip(nodes, files, strict=True)
-    )
-    given_reads = (
-        log_files.collect_given(file, mask, log_request.deadline(), since=history_since) for file in request.logs
-    )
-    results, given_logs = await asyncio.gather(asyncio.gather(*node_reads), asyncio.gather(*given_reads))
+    results, given_logs = await _read_all_logs(request, nodes, files, hosts, mask)
     corrected_logs = await asyncio.gather(
         *(
             with_corrections(result.logs, node, node_files, hosts, request.deadline())
@@ -76,12 +64,44 @@ async def with_logs(
         replace(node_files, log=_only_since(logs, since))
         for node_files, logs in zip(files, corrected_logs, strict=True)
     ]
-    if request.keep_log is not None:
-        for node, node_files, result in zip(nodes, files_with_logs, results, strict=True):
-            for log in items_of(node_files.log):
-                source = result.outputs if Path(log.path) in result.outputs.contents else hosts.files(node)
-                request.keep_log(log, source)
+    for node, node_files, result in zip(nodes, files_with_logs, results, strict=True):
+        _keep_logs(request, node, node_files, result.outputs, hosts)
     return files_with_logs, [replace(given, logs=_only_since(given.logs, since)) for given in given_logs]
+
+
+async def _read_all_logs(
+    request: Request,
+    nodes: tuple[NodeDirectory, ...],
+    files: list[NodeFiles],
+    hosts: NodeHosts,
+    mask: Callable[[str], str],
+) -> tuple[list[_NodeLogs], list[GivenLog]]:
+    """Read the logs of all nodes and those given with ``--log`` concurrently, and return them in that order.
+
+    If the request asks for the history of the logs, which can have gigabytes, the reads get a longer timeout.
+    """
+    since = request.history_since
+    if since is not None:
+        request = replace(request, seconds=max(request.seconds, _HISTORY_SECONDS))
+    node_reads = (
+        _read_within_limits(request, node, node_files, hosts, mask)
+        for node, node_files in zip(nodes, files, strict=True)
+    )
+    given_reads = (log_files.collect_given(file, mask, request.deadline(), since=since) for file in request.logs)
+    node_logs, given_logs = await asyncio.gather(asyncio.gather(*node_reads), asyncio.gather(*given_reads))
+    return node_logs, given_logs
+
+
+def _keep_logs(request: Request, node: NodeDirectory, files: NodeFiles, outputs: Outputs, hosts: NodeHosts) -> None:
+    """Pass each log of a node to the request's ``keep_log``, if it has one, with the source of the log's text.
+
+    The text of a log from journald or from a container is in ``outputs``. Any other log is a file on the node.
+    """
+    if request.keep_log is None:
+        return
+    for log in items_of(files.log):
+        source = outputs if Path(log.path) in outputs.contents else hosts.files(node)
+        request.keep_log(log, source)
 
 
 async def _read_within_limits(
@@ -89,15 +109,13 @@ async def _read_within_limits(
 ) -> _NodeLogs:
     """Read the logs of a node, and remember in the ``request`` whether that was slow.
 
-    A command can diagnose many times, and should wait for a slow log only once. So a costly read is used again while
-    it is current, and a log that was recently slow gets less time.
+    A command can diagnose many times, and should wait for a slow log only once. So the result of a costly read is used
+    again while the same server runs, and a log that was recently slow gets less time.
     """
     costly_read = request.costly_logs.get(node.place)
     if request.reuses_costly_logs and costly_read is not None and costly_read.shows_start_of(files.instance):
         return _NodeLogs(costly_read.logs, Outputs({}))
-    slow_read = request.slow_logs.get(node.place)
-    if slow_read is not None and (not slow_read.is_recent or request.history_since is not None):
-        slow_read = None  # the log gets its full time again
+    slow_read = _recent_slow_read(request, node)
     limits = log_limits(request.seconds, slow_read, extends_timeout=request.extends_timeout)
 
     was_connected = hosts.is_connected(node.place)
@@ -109,12 +127,27 @@ async def _read_within_limits(
     if read.is_costly:
         request.costly_logs[node.place] = read
     if slow_read is None and time.monotonic() - began_at >= limits.silent:
-        failure = result.logs if isinstance(result.logs, Missing) else result.logs.lacking
-        has_timed_out = failure is not None and failure.state is State.TIMED_OUT
-        request.slow_logs[node.place] = SlowLog(time.monotonic(), has_timed_out)
+        request.slow_logs[node.place] = SlowLog(time.monotonic(), _has_timed_out(result.logs))
     if was_connected:
         await hosts.abandon_read(node.place)  # a log that has timed out must not cost the node its connection
     return result
+
+
+def _recent_slow_read(request: Request, node: NodeDirectory) -> SlowLog | None:
+    """Return the slow read of a node's log for which the next read gets less time; ``None`` if it gets the full time.
+
+    It gets the full time again if that read was long ago, or if the request asks for the history of the log.
+    """
+    slow_read = request.slow_logs.get(node.place)
+    if slow_read is None or not slow_read.is_recent or request.history_since is not None:
+        return None
+    return slow_read
+
+
+def _has_timed_out(logs: Evidence[tuple[Log, ...]]) -> bool:
+    """Tell whether some logs are missing or incomplete because their read has timed out."""
+    failure = logs if isinstance(logs, Missing) else logs.lacking
+    return failure is not None and failure.state is State.TIMED_OUT
 
 
 async def _read_node_logs(
@@ -128,7 +161,8 @@ async def _read_node_logs(
     """Read the logs of a node from where its server writes them.
 
     A container without a ``logfile`` has its log in its output. Any other node has the file that nats.config names.
-    If its unit or its process is known, the directory is not a copy, and journald can have further lines.
+    If the doctor has found the node's unit or process (``instance``), it is reading the real host and not a copy of
+    the directory. Then journald can have further lines.
     """
     config = files.nats_config
     outputs = Outputs({})
@@ -138,26 +172,48 @@ async def _read_node_logs(
     if isinstance(host, ContainerHost) and not _has_log_file(files):
         from symphony_doctor.sources.logs.containers import collect_output  # noqa: PLC0415 - rarely needed
 
-        is_first = isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
+        is_first = _is_first_container(files)
         logs = await collect_output(
             host, mask, deadline, request.environment, outputs, is_first=is_first, is_slow=limits.is_slow, since=since
         )
         return _NodeLogs(logs, outputs)
 
     base = Path(files.log_base or node.directory)
-    # before journald, and not with it: in a common round on another host, the file would wait for a slow journal
+    # Read the file first and journald afterwards. Concurrent reads on another host are sent together, so the file would
+    # have to wait for a slow journal.
     logs = await log_files.collect_own(base, config, mask, deadline, hosts.files(node), since=since)
     if not isinstance(files.instance, Seen):
         return _NodeLogs(logs, outputs)
-    unit = files.instance.value.unit
-    if unit or since is not None:
+    if files.instance.value.unit or since is not None:
         read_journald = _journald_reader(request, node, hosts, mask, limits, outputs)
-        if unit:
-            unit_logs = await read_journald(unit)
-            logs = _join_file_and_journald(logs, unit_logs) if _has_log_file(files) else unit_logs
-        if since is not None and not isinstance(node.host, ContainerHost) and isinstance(logs, Seen):
-            logs = _with_kernel_kills(logs, await read_journald(""))
+        wants_kernel_kills = since is not None and not isinstance(node.host, ContainerHost)
+        logs = await _with_journald(logs, files, read_journald, wants_kernel_kills=wants_kernel_kills)
     return _NodeLogs(_as_original(logs), outputs)
+
+
+def _is_first_container(files: NodeFiles) -> bool:
+    """Tell whether a node's pod is known to have had no earlier container, whose log could be read too."""
+    return isinstance(files.pod, Seen) and files.pod.value.last_exit is None and not files.pod.value.restarts
+
+
+async def _with_journald(
+    logs: Evidence[tuple[Log, ...]],
+    files: NodeFiles,
+    read_journald: Callable[[str], Awaitable[Evidence[tuple[Log, ...]]]],
+    *,
+    wants_kernel_kills: bool,
+) -> Evidence[tuple[Log, ...]]:
+    """Add to the ``logs`` from a node's log file what journald has about its systemd unit, if it has a unit.
+
+    If nats.config names no log file, the unit's log is the only one. With ``wants_kernel_kills``, also add the servers
+    that the kernel has killed. ``read_journald`` takes the name of a unit, or an empty string for the kernel's log.
+    """
+    if unit := files.instance.get().unit:
+        unit_logs = await read_journald(unit)
+        logs = _join_file_and_journald(logs, unit_logs) if _has_log_file(files) else unit_logs
+    if wants_kernel_kills and isinstance(logs, Seen):
+        logs = _with_kernel_kills(logs, await read_journald(""))
+    return logs
 
 
 def _has_log_file(files: NodeFiles) -> bool:

@@ -135,17 +135,16 @@ class NodePaths:
         mounted_path = self._container.outside(str(path), self._directory) if self._container is not None else None
         in_node = mounted_path or self._directory / path
         if self._may_be_copy and self._is_directory(self._directory / path):
-            return in_node  # the storage location of a copy is that of its origin
+            # a copied configuration still names the storage location of the original node, so the copy's own data wins
+            return in_node
 
         place_to_create: Path | Missing | None = None
         for base in self._server_bases():
             reachable_base = self._reachable_path(base)
-            if self._container is not None:
-                candidate = self._reachable_path(base / path)
-            else:
-                candidate = reachable_base / path if isinstance(reachable_base, Path) else reachable_base
+            candidate = self._reachable_below(base, reachable_base, path)
             if self._is_directory(candidate):
                 return candidate
+            # the server would create the directory in its working directory, or else in the first base that exists
             if place_to_create is None and (base is self._working_directory or self._is_directory(reachable_base)):
                 place_to_create = candidate
         if self._is_directory(in_node):
@@ -153,6 +152,18 @@ class NodePaths:
         if place_to_create:
             return place_to_create
         return in_node if self._container is not None else None
+
+    def _reachable_below(
+        self, base: PurePath, reachable_base: Path | Missing | None, path: PurePath
+    ) -> Path | Missing | None:
+        """Return where the doctor finds a relative ``path`` below the server's directory ``base``.
+
+        ``reachable_base`` is where the doctor finds ``base`` itself. In a container, the whole path is translated,
+        because a volume can be mounted below ``base``.
+        """
+        if self._container is not None:
+            return self._reachable_path(base / path)
+        return reachable_base / path if isinstance(reachable_base, Path) else reachable_base
 
     def _find_absolute(self, path: PurePath, usual: str) -> Path | Missing | None:
         """Find a data directory that nats.config names by an absolute path; ``None`` if it is not found.

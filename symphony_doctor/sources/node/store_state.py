@@ -24,7 +24,17 @@ from symphony_doctor.formats.nats.raft_state import RaftStateError, ReadConfig
 from symphony_doctor.formats.patterns import lazy_pattern
 from symphony_doctor.model.access import UsedAccess
 from symphony_doctor.model.evidence import Evidence, Missing, Seen
-from symphony_doctor.model.jetstream import Assignment, MetaStore, Position, Store, StoredConsumer, StreamDirectory
+from symphony_doctor.model.jetstream import (
+    Assignment,
+    JetStream,
+    MetaStore,
+    MetaView,
+    Position,
+    Store,
+    StoredConsumer,
+    StreamDirectory,
+    StreamState,
+)
 from symphony_doctor.model.lookup import by_key, items_of
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.raft import peer_id
@@ -69,30 +79,51 @@ class _NodeState(Struct, frozen=True):
 def is_needed(files: Iterable[NodeFiles], observations: Sequence[Observation]) -> bool:
     """Tell whether the state of the stores must be read, because the reports of the servers are not enough.
 
-    That is so if a server does not report its store or follows no meta leader, or if a stream on disk is not served.
-    A file stream with one replica counts too: only the stores show that it was lost, and came back empty.
+    They are enough only if every server follows a meta leader, no peer is offline, and no stream is in doubt. A single
+    server that is not clustered needs no meta leader.
     """
     nodes = list(files)
-    reports = [answer.jetstream.value for answer in _server_answers(observations) if isinstance(answer.jetstream, Seen)]
+    reports = _jetstream_reports(observations)
     if not any(isinstance(node.store, Seen) for node in nodes):
-        return False
+        return False  # there is no store to read
     metas_with_leader = [report.meta for report in reports if report.meta is not None and report.meta.leader]
     if len(metas_with_leader) < len(nodes):
-        # one instance that is configured and runs alone has no meta group
-        is_alone = len(nodes) == len(reports) == 1 and reports[0].meta is None and not any(map(_is_clustered, nodes))
-        return not is_alone
+        return not _is_standalone(nodes, reports)
+    return _has_offline_peer(metas_with_leader) or _has_doubtful_stream(nodes, reports, observations)
 
-    peers = chain.from_iterable(meta.replicas for meta in metas_with_leader)
-    if any(peer.offline for peer in peers):
-        return True
+
+def _jetstream_reports(observations: Iterable[Observation]) -> list[JetStream]:
+    return [answer.jetstream.value for answer in _server_answers(observations) if isinstance(answer.jetstream, Seen)]
+
+
+def _is_standalone(nodes: Sequence[NodeFiles], reports: Sequence[JetStream]) -> bool:
+    """Tell whether there is just one node, which is configured without a cluster and runs without a meta group."""
+    return len(nodes) == len(reports) == 1 and reports[0].meta is None and not _is_clustered(nodes[0])
+
+
+def _has_offline_peer(metas: Iterable[MetaView]) -> bool:
+    peers = chain.from_iterable(meta.replicas for meta in metas)
+    return any(peer.offline for peer in peers)
+
+
+def _has_doubtful_stream(
+    nodes: Iterable[NodeFiles], reports: Iterable[JetStream], observations: Iterable[Observation]
+) -> bool:
+    """Tell whether some stream cannot be judged by the servers' ``reports`` alone.
+
+    That holds for a file stream with one replica: only the stores show that it was lost and came back empty. It also
+    holds for a stream that the servers have not loaded, or that is on a disk but in no report.
+    """
     streams = list(chain.from_iterable(report.streams for report in reports))
     has_unreplicated_stream = any(
         stream.config.is_file and (not stream.raft_group or stream.config.num_replicas == 1) for stream in streams
     )
-    if has_unreplicated_stream or unloaded_in(observations):
-        return True
-    # servers leave out the streams of accounts that they do not know
-    served = {(stream.account, stream.config.name) for stream in streams}
+    return has_unreplicated_stream or bool(unloaded_in(observations)) or _has_unreported_directory(nodes, streams)
+
+
+def _has_unreported_directory(nodes: Iterable[NodeFiles], reported: Iterable[StreamState]) -> bool:
+    """Tell whether a stream on some disk is not ``reported``. Servers omit those of accounts that they do not know."""
+    served = {(stream.account, stream.config.name) for stream in reported}
     directories = chain.from_iterable(items_of(node.stream_directories) for node in nodes)
     return any((directory.account, directory.name) not in served for directory in directories)
 
@@ -123,14 +154,25 @@ def is_unlisted(observations: Iterable[Observation]) -> bool:
     The streams can then be read from the log of the meta group.
     """
     observations = list(observations)
+    if _has_system_login(observations):
+        return False
     answers = _server_answers(observations)
-    running_ids = {answer.server_id for answer in answers if answer.server_id is not None}
-    greetings = (probe.answer for probe in observations if isinstance(probe, RouteProbe))
-    running_ids |= {info.value.server_id for info in greetings if isinstance(info, Seen) and info.value.server_id}
     ids_with_streams = {answer.server_id for answer in answers if isinstance(answer.jetstream, Seen)}
+    return bool(_running_server_ids(observations) - ids_with_streams)
+
+
+def _has_system_login(observations: Iterable[Observation]) -> bool:
+    """Tell whether the doctor has logged in with the system account."""
     accesses = (access for access in observations if isinstance(access, UsedAccess))
-    has_system_account = any(access.means.is_system and not access.failure for access in accesses)
-    return not has_system_account and bool(running_ids - ids_with_streams)
+    return any(access.means.is_system and not access.failure for access in accesses)
+
+
+def _running_server_ids(observations: Sequence[Observation]) -> set[str]:
+    """Return the ids of the servers that have responded to a request, or have greeted on their route port."""
+    responding_ids = {answer.server_id for answer in _server_answers(observations) if answer.server_id is not None}
+    greetings = (probe.answer for probe in observations if isinstance(probe, RouteProbe))
+    greeting_ids = {info.value.server_id for info in greetings if isinstance(info, Seen) and info.value.server_id}
+    return responding_ids | greeting_ids
 
 
 def _is_clustered(files: NodeFiles) -> bool:
@@ -169,7 +211,8 @@ async def with_states(
     if is_stopped:
         await stores.extend(_node_with_majority_state(stores.nodes), with_assignments)
         await stores.add_raft_log_times()
-    # without the network, a server can run although none is known to
+    # A running server can change its directories after they were listed. That is possible even with ``is_stopped``:
+    # if the doctor does not use the network, it does not notice a running server.
     if are_servers_unqueried or is_changing or is_stopped:
         await stores.reconcile_listings(may_add=are_servers_unqueried)
     await stores.add_unassigned_streams(is_stopped=is_stopped)
@@ -273,42 +316,74 @@ async def _reconcile_listing(
 ) -> NodeFiles:
     """Return the node with its listing of streams brought up to date where it differs from the ``assignments``.
 
-    A directory is dropped if it is gone by now, or if a client has deleted its stream and the server has not applied
-    that yet. With ``may_add``, an assigned stream whose directory has appeared is added.
+    The directories were listed before the assignments were read, and clients may have created or deleted streams in
+    between. So give the server time to apply such changes, and look at the differing directories again. A stream that
+    is assigned but was not listed is looked for only with ``may_add``.
     """
     listing = node.stream_directories
     if node.server_name is None or isinstance(listing, Missing) or listing.lacking is not None:
         return node
-    on_disk = {(directory.account, directory.name): directory for directory in listing.value}
-    peer = peer_id(node.server_name)
-    assigned_here = {
-        (assignment.account, assignment.stream): assignment
-        for assignment in assignments
-        if assignment.storage == "file" and peer in assignment.peers
-    }
-    differences = on_disk.keys() ^ assigned_here.keys() if may_add else on_disk.keys() - assigned_here.keys()
+    listed = {(directory.account, directory.name): directory for directory in listing.value}
+    assigned_here = _file_streams_assigned_to(node.server_name, assignments)
+    differences = listed.keys() ^ assigned_here.keys() if may_add else listed.keys() - assigned_here.keys()
     doubtful = sorted(differences)[:_MAX_STREAMS]
     if not doubtful:
         return node
 
     await asyncio.sleep(_APPLIED_WITHIN)
-    assigned_anywhere = {(assignment.account, assignment.stream) for assignment in assignments}
-    unassigned = [key for key in doubtful if key not in assigned_anywhere]
-    paths = [f"{listing.where}/{account}/streams/{name}" for account, name in doubtful]
+    unassigned = _without_assignment(doubtful, assignments)
     try:
         deleted = await files.settle(partial(_deleted_streams, node, files, unassigned), deadline)
-        kinds = await files.settle(lambda: [files.kind(path) for path in paths], deadline)
+        kinds = await files.settle(partial(_kinds_of_stream_paths, listing.where, doubtful, files), deadline)
     except (UnreachedError, TimeoutError):
         return node
-    for key, kind in zip(doubtful, kinds, strict=True):
+    directories = _corrected_listing(listed, kinds, deleted, assigned_here)
+    return replace(node, stream_directories=replace(listing, value=directories))
+
+
+def _file_streams_assigned_to(server_name: str, assignments: Iterable[Assignment]) -> dict[_StreamKey, Assignment]:
+    """Return by stream the assignments for which a server should have a directory."""
+    peer = peer_id(server_name)
+    return {
+        (assignment.account, assignment.stream): assignment
+        for assignment in assignments
+        if assignment.storage == "file" and peer in assignment.peers
+    }
+
+
+def _without_assignment(streams: Iterable[_StreamKey], assignments: Iterable[Assignment]) -> list[_StreamKey]:
+    """Return those ``streams`` that are not assigned to any server."""
+    assigned = {(assignment.account, assignment.stream) for assignment in assignments}
+    return [key for key in streams if key not in assigned]
+
+
+def _kinds_of_stream_paths(
+    store: str, streams: Iterable[_StreamKey], files: FileSystem
+) -> dict[_StreamKey, str | None]:
+    """Return what is now at the path of each stream in a store, such as "directory"; ``None`` if nothing is."""
+    return {(account, name): files.kind(f"{store}/{account}/streams/{name}") for account, name in streams}
+
+
+def _corrected_listing(
+    listed: Mapping[_StreamKey, StreamDirectory],
+    kinds: Mapping[_StreamKey, str | None],
+    deleted: Container[_StreamKey],
+    assigned: Mapping[_StreamKey, Assignment],
+) -> tuple[StreamDirectory, ...]:
+    """Return the ``listed`` stream directories, sorted and corrected by a second look at some of their paths.
+
+    ``kinds`` has what is now at each of these paths, or ``None`` for nothing. A directory is dropped if it is gone, or
+    if a client has ``deleted`` its stream. One that has appeared is added with the configuration that is ``assigned``.
+    """
+    directories = dict(listed)
+    for key, kind in kinds.items():
         account, name = key
         is_gone = kind is None and bool(name)  # an entry without a name stands for unlisted streams
         if is_gone or key in deleted:
-            on_disk.pop(key, None)
-        elif key not in on_disk and kind == "directory":
-            on_disk[key] = StreamDirectory(account, name, assigned_here[key].config, None)
-    directories = tuple(on_disk[key] for key in sorted(on_disk))
-    return replace(node, stream_directories=replace(listing, value=directories))
+            directories.pop(key, None)
+        elif key not in directories and kind == "directory":
+            directories[key] = StreamDirectory(account, name, assigned[key].config, None)
+    return tuple(directories[key] for key in sorted(directories))
 
 
 def _deleted_streams(node: NodeFiles, files: FileSystem, streams: Sequence[_StreamKey]) -> set[_StreamKey]:
@@ -326,10 +401,15 @@ def _deleted_streams(node: NodeFiles, files: FileSystem, streams: Sequence[_Stre
         if (account, name) not in deletion_times:
             continue
         meta_path = Path(store.path, account, "streams", name, "meta.inf")
-        is_readable = isinstance(files.read_file(meta_path, META_LIMIT), Seen)
-        if is_readable and (files.written_at(meta_path) or inf) < deletion_times[account, name] + _APPLIED_WITHIN:
+        if _is_written_before(meta_path, deletion_times[account, name] + _APPLIED_WITHIN, files):
             deleted.add((account, name))
     return deleted
+
+
+def _is_written_before(meta_path: Path, moment: float, files: FileSystem) -> bool:
+    """Tell whether a meta.inf is readable, and is known to have been written before a moment in Unix seconds."""
+    is_readable = isinstance(files.read_file(meta_path, META_LIMIT), Seen)
+    return is_readable and (files.written_at(meta_path) or inf) < moment
 
 
 async def _read_store(
@@ -448,19 +528,29 @@ def _node_with_majority_state(nodes: Iterable[NodeFiles]) -> list[NodeFiles]:
 
 
 def _groups_with_newer_minority(nodes: Sequence[NodeFiles]) -> dict[_StreamKey, str]:
-    """Return the Raft group of each stream whose newest message is in no more than half of its replicas."""
-    positions = chain.from_iterable(node.store.value.positions for node in nodes if isinstance(node.store, Seen))
-    last_sequences = by_key(((position.account, position.stream), position.last_sequence) for position in positions)
+    """Return the Raft group of each stream whose newest message is in no more than half of its replicas.
+
+    With the last sequences 10, 8 and 8 on three replicas, for example, only a minority has the newest message.
+    """
+    last_sequences = _last_sequences_by_stream(nodes)
     groups = {}
-    # the newest state comes last, so that its name of a group is the one that stays
+    # if the nodes disagree on the group of a stream, the newest state of the meta group comes last and wins
     for meta in sorted(filter(None, map(_meta_of, nodes)), key=lambda meta: meta.index):
         for assignment in meta.assignments or ():
             key = (assignment.account, assignment.stream)
             sequences = last_sequences.get(key)
-            is_in_minority = sequences and 2 * sequences.count(max(sequences)) <= assignment.replicas
-            if is_in_minority and _GROUP_NAME.fullmatch(assignment.raft_group):
+            if not sequences:
+                continue
+            replicas_with_newest = sequences.count(max(sequences))
+            if 2 * replicas_with_newest <= assignment.replicas and _GROUP_NAME.fullmatch(assignment.raft_group):
                 groups[key] = assignment.raft_group
     return groups
+
+
+def _last_sequences_by_stream(nodes: Iterable[NodeFiles]) -> dict[_StreamKey, list[int]]:
+    """Return for each stream its last sequence in every store from which that was read."""
+    positions = chain.from_iterable(node.store.value.positions for node in nodes if isinstance(node.store, Seen))
+    return by_key(((position.account, position.stream), position.last_sequence) for position in positions)
 
 
 def _with_raft_log_times(groups: Mapping[_StreamKey, str], node: NodeFiles, files: FileSystem) -> Store:
@@ -542,7 +632,15 @@ def read_meta_head(store: Store, system: str | None, files: FileSystem) -> Evide
     system = system or _only_system_account(store, files)
     if system is None:
         return Missing.of(Reason.UNREADABLE, store.path, "its system account is unknown")
-    folder = f"{store.path}/{system}/_js_/_meta_"
+    return _read_meta_folder(f"{store.path}/{system}/_js_/_meta_", system, files)
+
+
+def _read_meta_folder(folder: str, system: str, files: FileSystem) -> Evidence[MetaStore]:
+    """Read the peers and the last index from the directory of the meta group of the account ``system``.
+
+    The last index is that of the newest snapshot or of the log, whichever is higher. Snapshots and log may be absent,
+    but if either cannot be read, the result is missing for that reason.
+    """
     peers = files.read_file(f"{folder}/peers.idx", _MAX_PEERS_BYTES)
     snapshots = files.list_directory(f"{folder}/snapshots", MAX_ENTRIES)
     blocks = files.list_directory(f"{folder}/msgs", MAX_ENTRIES)
@@ -640,6 +738,13 @@ def _sample_replicated_streams(nodes: Iterable[NodeFiles], required: Container[_
     listings = [node.stream_directories.value for node in nodes if isinstance(node.stream_directories, Seen)]
     if len(listings) <= 1:
         return []
+    shared = _streams_in_several_stores(listings)
+    step = max(1, len(shared) // SAMPLE)
+    return [shared[key] for index, key in enumerate(sorted(shared)) if index % step == 0 or key in required]
+
+
+def _streams_in_several_stores(listings: Iterable[Iterable[StreamDirectory]]) -> dict[_StreamKey, StreamDirectory]:
+    """Return one directory for each replicated file stream that is in the listings of two or more stores."""
     store_counts: dict[_StreamKey, int] = {}
     directories: dict[_StreamKey, StreamDirectory] = {}
     for stream in chain.from_iterable(listings):
@@ -647,9 +752,7 @@ def _sample_replicated_streams(nodes: Iterable[NodeFiles], required: Container[_
             key = (stream.account, stream.name)
             store_counts[key] = store_counts.get(key, 0) + 1
             directories[key] = stream
-    shared_keys = [key for key in sorted(store_counts) if store_counts[key] > 1]
-    step = max(1, len(shared_keys) // SAMPLE)
-    return [directories[key] for index, key in enumerate(shared_keys) if index % step == 0 or key in required]
+    return {key: stream for key, stream in directories.items() if store_counts[key] > 1}
 
 
 async def with_unused(

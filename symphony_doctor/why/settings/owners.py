@@ -21,7 +21,7 @@ from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.listened import declaration_in
 from symphony_doctor.why.operations import Operation, api_subjects, written_subjects
 from symphony_doctor.why.paths import document_of, exported_subject, origins_of
-from symphony_doctor.why.responses import AccountState, Hop
+from symphony_doctor.why.responses import AccountState, ConsumerState, Hop
 from symphony_doctor.why.settings.model import Kind, MappedSubject, Owner
 from symphony_doctor.why.sharing import imports_for, origin_stream
 from symphony_doctor.why.users import NO_LIMITS, TEMPLATE, rights_of, template_of
@@ -196,15 +196,8 @@ def _subjects_of_client(context: RequestContext) -> list[str]:
 
 
 def _mapping_owners(context: RequestContext, account: str, account_label: str) -> Iterator[Owner]:
-    """Yield an owner for each destination of the account's subject mappings that match a subject of the request.
-
-    In the client's own account, all subjects that its library may use count. In another account, only those count
-    under which the request arrives there.
-    """
-    if account == context.complaint.account:
-        subjects = _subjects_of_client(context)
-    else:
-        subjects = [hop.subject for hop in context.live.hops if hop.account == account]
+    """Yield an owner for each destination of the account's subject mappings that match a subject of the request."""
+    subjects = _subjects_in_account(context, account)
     declared = context.live.declared(account) or AccountState()
     for source, destinations in declared.mappings.items():
         matching_subjects = [subject for subject in subjects if overlap(source, subject)]
@@ -222,6 +215,17 @@ def _mapping_owners(context: RequestContext, account: str, account_label: str) -
                 account=account,
                 mapped=MappedSubject(mapped_subject, source, destinations),
             )
+
+
+def _subjects_in_account(context: RequestContext, account: str) -> list[str]:
+    """Return the subjects that the request can have in an account.
+
+    In the client's own account, these are all that its library may use. In another account, they are those under which
+    the request arrives there.
+    """
+    if account == context.complaint.account:
+        return _subjects_of_client(context)
+    return [hop.subject for hop in context.live.hops if hop.account == account]
 
 
 def _export_owners(context: RequestContext) -> Iterator[Owner]:
@@ -274,12 +278,7 @@ def _overlapping_streams(context: RequestContext) -> Iterator[Owner]:
     every stream with subjects is yielded, and its involvement is unknown unless it is the account's only stream.
     """
     complaint = context.complaint
-    declaration = declaration_in(context)
-    declared_subjects = declaration.config.get("subjects") if declaration else None
-    if isinstance(declared_subjects, list):
-        client_subjects = [str(subject) for subject in declared_subjects]
-    else:
-        client_subjects = list(written_subjects(complaint))
+    client_subjects = _declared_or_written_subjects(context)
 
     streams = [stream for stream in context.cluster.streams if stream.account == complaint.account]
     # buckets come last
@@ -298,18 +297,27 @@ def _overlapping_streams(context: RequestContext) -> Iterator[Owner]:
             )
 
 
+def _declared_or_written_subjects(context: RequestContext) -> list[str]:
+    """Return the subjects of the stream that the client was seen to declare, or else those on which it writes."""
+    declaration = declaration_in(context)
+    declared_subjects = declaration.config.get("subjects") if declaration else None
+    if isinstance(declared_subjects, list):
+        return [str(subject) for subject in declared_subjects]
+    return list(written_subjects(context.complaint))
+
+
 def _consumer_owners(context: RequestContext) -> Iterator[Owner]:
     """Yield the settings of the named consumer. If the stream has none of that name, yield those of its newest ones."""
     if requested_consumers(context) is None:
         return  # the consumers were not requested, and a diagnosis has only a part of their configuration
     consumers = list(items_of(consumers_of(context)))
     named_consumers = [consumer for consumer in consumers if consumer.name == context.complaint.consumer]
-    consumers.sort(key=lambda consumer: consumer.created.timestamp() if consumer.created else 0.0, reverse=True)
-    newest_consumers = consumers[:_MAX_CONSUMERS]
+    newest_consumers = sorted(consumers, key=_creation_time, reverse=True)[:_MAX_CONSUMERS]
 
     for consumer in named_consumers or newest_consumers:
         if not consumer.config:
             continue  # only its name is known
+        # a library generates the name of a consumer that is not durable, so the user may not recognise it
         has_familiar_name = named_consumers or consumer.config.get("durable_name")
         yield Owner(
             kind=Kind.CONSUMER,
@@ -322,6 +330,11 @@ def _consumer_owners(context: RequestContext) -> Iterator[Owner]:
         )
 
 
+def _creation_time(consumer: ConsumerState) -> float:
+    """Return when a consumer was created, in Unix seconds; 0 if that is unknown."""
+    return consumer.created.timestamp() if consumer.created else 0.0
+
+
 def _server_owner(node: Node) -> Owner:
     """Return the limits that the server of a node has in effect, under their names in nats.config.
 
@@ -331,11 +344,7 @@ def _server_owner(node: Node) -> Owner:
     jetstream_values: dict[str, Any] = {}
     if isinstance(node.greeting, Seen):
         values["tls"] = node.greeting.value.tls_required
-    # no server reports max_subscription_tokens, so it is taken from the file
-    file_settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
-    for setting in file_settings:
-        if setting.key in {"max_subscription_tokens", "max_sub_tokens"} and setting.shown.isdecimal():
-            values["max_subscription_tokens"] = int(setting.shown)
+    values |= _limits_only_in_file(node)
     if isinstance(node.server, Seen):
         server = node.server.value
         values |= {key: int(text) for key, text in server.settings if text.isdecimal()}
@@ -344,3 +353,13 @@ def _server_owner(node: Node) -> Owner:
         jetstream_values |= {"max_file": node.jetstream.value.max_storage, "max_mem": node.jetstream.value.max_memory}
     values["jetstream"] = jetstream_values
     return Owner(kind=Kind.SERVER, label=f"server {node.name}", link="servers", values=values, node=node.name)
+
+
+def _limits_only_in_file(node: Node) -> dict[str, int]:
+    """Return max_subscription_tokens if a node's nats.config sets it. No server reports this limit."""
+    limits = {}
+    file_settings = node.nats_config.value.settings if isinstance(node.nats_config, Seen) else ()
+    for setting in file_settings:
+        if setting.key in {"max_subscription_tokens", "max_sub_tokens"} and setting.shown.isdecimal():
+            limits["max_subscription_tokens"] = int(setting.shown)
+    return limits

@@ -101,29 +101,41 @@ def _restricting_settings(context: RequestContext, owner: Owner) -> Iterator[Set
 def _symptoms(context: RequestContext) -> Iterator[_Symptom]:
     """Yield the error texts that a setting may have caused, beginning with the client's own error.
 
-    If that error is absent or vague, such as a timeout, also yield the errors that the doctor has seen: at its own
-    login with the user of ``--as``, in ended connections, in refused writes, and in the servers' warnings.
+    If that error is absent or vague, such as a timeout, also yield the errors that the doctor has seen itself.
     """
-    live = context.live
     if context.complaint.error:
         yield _Symptom(context.complaint.error, is_certain=not context.error.is_transient)
     if not context.is_error_vague:
         return
+    yield from _symptom_of_own_login(context)
+    for text in dict.fromkeys(_observed_errors(context)):
+        yield _Symptom(text, is_certain=False)
 
+
+def _symptom_of_own_login(context: RequestContext) -> Iterator[_Symptom]:
+    """Yield the first error that the doctor got when it logged in with the user of ``--as``, if there was one."""
+    live = context.live
     login_failures = [login.failure for login in live.logins.values() if login.failure is not None]
     if login_failures and live.user is not None:
         failure = login_failures[0]
         text = "Authorization Violation" if failure.reason is Reason.CREDENTIALS_REFUSED else failure.detail
         yield _Symptom(text, is_certain=False, is_of_doctor=True)
 
+
+def _observed_errors(context: RequestContext) -> list[str]:
+    """Return why servers have ended connections, why they have refused writes during `--listen`, and their warnings."""
+    texts = _reasons_of_ended_connections(context)
+    listened = context.live.listened
+    if listened is not None:
+        texts += [write.response for write in listened.writes if write.response not in {"", STORED, DUPLICATE}]
+    return texts + [note.text for note in warning_notes(context)]
+
+
+def _reasons_of_ended_connections(context: RequestContext) -> list[str]:
+    """Return the reason for each connection of the request's users that a server has ended because of a fault."""
     ended_peers = [user.peer for user in known_users(context) if user.peer and was_ended_for_fault(user.peer)]
     ended_peers += [peer for _, peer, _ in recently_disconnected(context)]
-    texts = [peer.reason for peer in ended_peers]
-    if live.listened is not None:
-        texts += [write.response for write in live.listened.writes if write.response not in {"", STORED, DUPLICATE}]
-    texts += [note.text for note in warning_notes(context)]
-    for text in dict.fromkeys(texts):
-        yield _Symptom(text, is_certain=False)
+    return [peer.reason for peer in ended_peers]
 
 
 def _causes_of_symptom(
@@ -142,18 +154,29 @@ def _causes_of_symptom(
         other for other in candidates if _is_reached(other) and other.value not in (other.field.usual, culprit.value)
     ]
     note = _setting_note(culprit, settings, alternatives[:1], is_sure=_is_proven_cause(culprit, symptom))
+    yield _failed_link(context, symptom, culprit), replace(note, asks_to_listen=_would_listening_help(context, culprit))
 
+
+def _failed_link(context: RequestContext, symptom: _Symptom, culprit: Setting) -> str:
+    """Return the link of the request (a stage such as its login) under which the cause of an error is shown.
+
+    The client's own error names its link, if it is a known error. An error of the doctor's login belongs to the login.
+    Any other is shown under the link of the setting that has caused it.
+    """
     if symptom.is_certain and context.error.first_link:
-        link = context.error.first_link
-    elif symptom.is_of_doctor:
-        link = "login"
-    else:
-        link = culprit.link
+        return context.error.first_link
+    return "login" if symptom.is_of_doctor else culprit.link
 
-    # only `--listen` shows the size that a declaration requests, and, with a login, the headers of a write
+
+def _would_listening_help(context: RequestContext, culprit: Setting) -> bool:
+    """Tell whether only `--listen` can confirm that a setting has caused the error.
+
+    A byte limit that is not used up can still refuse a large declaration, whose size only `--listen` shows. It is also
+    the only way to see the headers of the client's writes, which needs a login.
+    """
     needs_requested_size = not _is_reached(culprit) and culprit.field.unit is Unit.BYTES
     needs_headers = culprit.field.evidence is seen_headers and bool(context.live.logins)
-    yield link, replace(note, asks_to_listen=needs_requested_size or needs_headers)
+    return needs_requested_size or needs_headers
 
 
 def _can_be_blamed(setting: Setting, symptom: _Symptom) -> bool:
@@ -210,29 +233,38 @@ def _suspicion_order(setting: Setting, symptom: _Symptom) -> tuple[bool, bool, b
 def _causes_without_error(settings: list[Setting]) -> Iterator[tuple[str, Note]]:
     """Yield the settings that can explain a complaint without a specific error, each with the name of its link.
 
-    First come those that always fail an operation which the complaint can be about. They are certain if they fail all
-    its possible operations, and their owner is certainly involved. The merely suspect settings follow.
+    First come those that always fail an operation which the complaint can be about. The merely suspect ones follow.
     """
     suspects = []
-    for setting in settings:
-        field = setting.field
-        owner = setting.owner
-        possible_operations = setting.context.operations
-        affects_request = bool(field.operations & possible_operations)
-        if not affects_request or owner.involvement is Involvement.UNKNOWN:
-            continue
-        if owner.is_request and owner.kind is Kind.STREAM:
-            continue  # if the servers accept a declaration, the stream has its settings, and is judged instead
-
-        if field.fails(setting):
-            # a request that was seen needs no guess about its operation
-            fails_actual_operation = possible_operations <= field.operations or owner.is_request
-            is_sure = fails_actual_operation and owner.involvement is Involvement.CERTAIN
-            yield setting.link, _setting_note(setting, settings, alternatives=[], is_sure=is_sure)
-        elif field.is_suspect(setting):
+    for setting in filter(_can_affect_request, settings):
+        if setting.field.fails(setting):
+            yield setting.link, _setting_note(setting, settings, alternatives=[], is_sure=_surely_applies(setting))
+        elif setting.field.is_suspect(setting):
             note = _setting_note(setting, settings, alternatives=[], is_sure=False)
             suspects.append((setting.link, note))
     yield from suspects
+
+
+def _can_affect_request(setting: Setting) -> bool:
+    """Tell whether a setting restricts an operation that the complaint can be about, and its owner may be involved.
+
+    A setting in the client's declaration of a stream does not count. If the servers accept the declaration, the stream
+    has the same setting, and is judged instead.
+    """
+    owner = setting.owner
+    restricts_operation = bool(setting.field.operations & setting.context.operations)
+    is_stream_declaration = owner.is_request and owner.kind is Kind.STREAM
+    return restricts_operation and owner.involvement is not Involvement.UNKNOWN and not is_stream_declaration
+
+
+def _surely_applies(setting: Setting) -> bool:
+    """Tell whether a setting's owner is certainly involved, and the setting covers the operation that has failed.
+
+    That operation is often unknown, so the setting must cover all that the complaint can be about. But a setting in a
+    request that the doctor has seen applies to that request in any case.
+    """
+    covers_operation = setting.context.operations <= setting.field.operations or setting.owner.is_request
+    return covers_operation and setting.owner.involvement is Involvement.CERTAIN
 
 
 def _setting_note(setting: Setting, settings: list[Setting], alternatives: list[Setting], *, is_sure: bool) -> Note:

@@ -8,13 +8,14 @@ from typing import Final
 from symphony_doctor.formats.nats.buckets import Bucket
 from symphony_doctor.model import retention
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.jetstream import StreamState
+from symphony_doctor.model.jetstream import Stream, StreamState
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.subjects import any_overlap, own_subjects, stored_subjects
 from symphony_doctor.model.timing import NANOSECONDS
 from symphony_doctor.model.words import first_few, plural
-from symphony_doctor.why.complaint import takes_subject
+from symphony_doctor.why.complaint import Complaint, takes_subject
 from symphony_doctor.why.consumers import consumers_of
+from symphony_doctor.why.context import RequestContext
 from symphony_doctor.why.operations import NO_MESSAGE, written_subjects
 from symphony_doctor.why.paths import origins_of
 from symphony_doctor.why.settings.conditions.values import is_positive
@@ -48,20 +49,27 @@ def is_not_found(setting: Setting) -> bool:
 def _untaken_subjects(setting: Setting) -> list[str]:
     """Return the subjects that the client writes, and that the request's stream does not listen on.
 
-    The list is empty for any other stream, for a mirror or a stream with sources, and if a mapping or an import
-    leads the client's subject to one that the stream takes.
+    The list is empty if the setting belongs to another stream, or to a stream that copies its messages from others. It
+    is also empty if a mapping or an import leads the client's subject to one that the stream takes.
     """
     context = setting.context
     stream = setting.owner.stream
     if stream is None or stream is not context.stream or stream.config.mirror or stream.config.sources:
         return []
-    subjects = written_subjects(context.complaint)
     if context.complaint.subject and any(takes_subject(stream, hop.subject) for hop in context.live.hops):
         return []
-    # without a key, any subject of the bucket will do
-    if subjects and not (context.complaint.subject or context.complaint.entry):
-        subjects = (Bucket(stream.name).prefix() + ">",)
-    return [subject for subject in subjects if not takes_subject(stream, subject)]
+    return [subject for subject in _subjects_to_take(context.complaint, stream) if not takes_subject(stream, subject)]
+
+
+def _subjects_to_take(complaint: Complaint, stream: Stream) -> tuple[str, ...]:
+    """Return the subjects on which a stream must listen to get the client's writes.
+
+    If the complaint names only a bucket, and no subject or key, any subject of that bucket is enough.
+    """
+    subjects = written_subjects(complaint)
+    if subjects and not (complaint.subject or complaint.entry):
+        return (Bucket(stream.name).prefix() + ">",)
+    return subjects
 
 
 def lacks_subject(setting: Setting) -> bool:
@@ -121,21 +129,34 @@ def expires_too_soon(setting: Setting) -> bool:
 def pushes_out(setting: Setting) -> bool:
     """Tell whether a stream is at this limit, max_msgs or max_bytes, and has removed messages that a client expects.
 
-    Removing old messages is normal. It is suspect only if hardly any remain, in a bucket, or after "not found".
+    Removing old messages is normal. It is suspect only if hardly any remain, if the stream is a bucket, or if the
+    client's error is "not found".
     """
     state = state_of(setting)
     if state is None or not has_removed(setting):
         return False
-    # a stream that refuses further messages has removed old ones only if its limit was lowered
+    # A stream that refuses new messages when it is full removes old ones only if its limit was lowered. So the limit
+    # is suspected only if the client misses a message.
     if retention.refuses_when_full(state.config) and not is_not_found(setting):
         return False
+    if not _is_at_this_limit(setting, state):
+        return False
+    return _has_hardly_any_messages(setting, state) or is_bucket(setting) or is_not_found(setting)
 
-    # a stream removes at once a message that is larger than its max_bytes
+
+def _is_at_this_limit(setting: Setting, state: StreamState) -> bool:
+    """Tell whether a stream has reached the limit of a setting, or is empty because its max_bytes fits no message.
+
+    A stream removes a message at once if that is larger than its max_bytes.
+    """
     fits_no_message = not state.messages and setting.field.unit is Unit.BYTES and setting.number < _LARGE_MESSAGE_BYTES
-    is_at_limit = retention.reached_limit(state) == setting.field.name or fits_no_message
+    return retention.reached_limit(state) == setting.field.name or fits_no_message
+
+
+def _has_hardly_any_messages(setting: Setting, state: StreamState) -> bool:
+    """Tell whether a stream has at most one message, or only a few while the complaint is about a consumer."""
     has_few_for_consumer = bool(setting.context.complaint.consumer) and state.messages < _FEW_MESSAGES
-    has_hardly_any = state.messages <= 1 or has_few_for_consumer
-    return is_at_limit and (has_hardly_any or is_bucket(setting) or is_not_found(setting))
+    return state.messages <= 1 or has_few_for_consumer
 
 
 def unfits_bucket(setting: Setting) -> bool:
@@ -186,9 +207,15 @@ def hides_messages(setting: Setting) -> bool:
     if is_bucket(setting) or is_not_found(setting):
         return True
     has_placeholder = re.search(r"[*>$]|\{\{", setting.value)
-    if not has_placeholder:
-        return True
+    merges_all_subjects = not has_placeholder
+    return merges_all_subjects or _filters_for_untransformed_subjects(context, stream)
 
+
+def _filters_for_untransformed_subjects(context: RequestContext, stream: Stream) -> bool:
+    """Tell whether the named consumer filters for subjects that a stream listens on, but for none that it stores.
+
+    For example, a stream transforms ``orders.>`` to ``stored.>``, and the consumer still filters for ``orders.new``.
+    """
     for consumer in items_of(consumers_of(context)):
         if consumer.name == context.complaint.consumer:
             selects_stored = any_overlap(consumer.filters, stored_subjects(stream.config) or (">",))
