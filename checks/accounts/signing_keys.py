@@ -66,11 +66,8 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
     for key, (nodes_without_key, nodes_with_key) in partly_listed_keys(cluster).items():
         yield _partly_listed_finding(cluster, key, nodes_without_key, source_node=nodes_with_key[0])
 
-    # only accounts with streams need a new JWT, and only the disks show which those are
     are_streams_known = accounts_with_streams(cluster) is not None
-    nodes_to_read = unread(cluster, Kind.ACCOUNT_FILES)
-    if not nodes_to_read and not are_streams_known:
-        nodes_to_read = unread(cluster, Kind.STORE)
+    nodes_to_read = _nodes_to_read_first(cluster, are_streams_known=are_streams_known)
     # then the keys that no node lists
     for key, accounts in retired_keys(cluster).items():
         if nodes_to_read:
@@ -87,6 +84,17 @@ def signing_key_retired(cluster: Cluster) -> Iterator[Finding | Gap]:
             remedies=remedy,
             severity=None if are_streams_known else Severity.WARNING,
         )
+
+
+def _nodes_to_read_first(cluster: Cluster, *, are_streams_known: bool) -> tuple[str, ...]:
+    """Return the nodes whose directories must be read before the doctor can advise new JWTs.
+
+    Only accounts that have streams need a new JWT, and only the disks show which accounts those are.
+    """
+    without_account_files = unread(cluster, Kind.ACCOUNT_FILES)
+    if without_account_files or are_streams_known:
+        return without_account_files
+    return unread(cluster, Kind.STORE)
 
 
 def _retired_key_evidence(

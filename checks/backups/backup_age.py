@@ -63,9 +63,9 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
     Verify: `symphony-doctor backup inspect` shows the time of the newest backup.
     """
     backups = cluster.backups.get()
-    # the newest complete backup of this cluster; unusable ones are damaged or not complete
+    # the newest complete backup of this cluster; None if there is none
     newest = cluster.newest_backup
-    newer_unusable = [backup for backup in backups.unusable if newest is None or backup.started_at > newest.started_at]
+    newer_unusable = _unusable_backups_after(newest, backups)
     title = _describe_fault(cluster, backups, newest, newer_unusable, most_hours)
     if not title:
         return  # the backups have no fault
@@ -92,6 +92,11 @@ def backup_too_old(cluster: Cluster, *, most_hours: float = 36.0) -> Iterator[Fi
     )
 
 
+def _unusable_backups_after(newest: BackupSummary | None, backups: Backups) -> list[BackupSummary]:
+    """Return the damaged or unfinished backups that started after ``newest``, or all of them if it is ``None``."""
+    return [backup for backup in backups.unusable if newest is None or backup.started_at > newest.started_at]
+
+
 def _describe_fault(
     cluster: Cluster,
     backups: Backups,
@@ -109,20 +114,23 @@ def _describe_fault(
     if any(backup.damage for backup in newer_unusable):
         return f"The newest backup in {backups.directory} cannot be used"
     if newest is None:
-        if backups.complete:
-            return f"The backups in {backups.directory} belong to another cluster"
-        return (
-            f"No backup in {backups.directory} was completed"
-            if newer_unusable
-            else f"{backups.directory} has no backup"
-        )
+        return _why_no_backup_counts(backups, newer_unusable)
     age = cluster.observed_at - newest.started_at
     if age < -_MAX_CLOCK_SKEW_SECONDS:
-        # it would count as new until that time, however long ago the last backup was saved
+        # a backup that is dated next year would pass as recent for a whole year, even if no more backups were saved
         return f"The newest backup in {backups.directory} has a time in the future"
     if age <= most_hours * _HOUR:
         return ""
     return f"The newest complete backup is {_format_age(age)} old; expected at most {most_hours:g} hours"
+
+
+def _why_no_backup_counts(backups: Backups, unfinished: list[BackupSummary]) -> str:
+    """Return the title of the finding for a directory that has no complete backup of this cluster."""
+    if backups.complete:
+        return f"The backups in {backups.directory} belong to another cluster"
+    if unfinished:
+        return f"No backup in {backups.directory} was completed"
+    return f"{backups.directory} has no backup"
 
 
 def _format_age(seconds: float) -> str:

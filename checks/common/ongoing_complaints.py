@@ -76,10 +76,15 @@ def current_logs(cluster: Cluster) -> tuple[dict[str, Seen[tuple[Log, ...]]], tu
         if current or not seen.value:
             logs[name] = Seen(current, seen.where, read_at=seen.read_at)
         else:
-            last_at = max(log.last_at or 0.0 for log in seen.value)
-            why = f"its log ends at {time_words(last_at)}, so it does not show the current state"
-            gaps_of_old_logs.append(Gap(name, Missing(State.NOT_ASKED, why, seen.where)))
+            gaps_of_old_logs.append(_outdated_logs_gap(name, seen))
     return logs, (*gaps, *gaps_of_old_logs)
+
+
+def _outdated_logs_gap(name: str, logs: Seen[tuple[Log, ...]]) -> Gap:
+    """Return the gap which explains that all logs of a node are too old to be used."""
+    last_at = max(log.last_at or 0.0 for log in logs.value)
+    why = f"its log ends at {time_words(last_at)}, so it does not show the current state"
+    return Gap(name, Missing(State.NOT_ASKED, why, logs.where))
 
 
 def _is_history(cluster: Cluster, name: str, log: Log) -> bool:
@@ -172,30 +177,44 @@ def _complaints(
 
 
 def _is_ongoing(log: Log, event: LogEvent, log_end: float | None, lasts_seconds: float, silent_seconds: float) -> bool:
-    """Tell whether a complaint continues at the end of its log. The log may be a copy that is days old.
+    """Tell whether a server was still repeating a complaint when its log ended. The log may be a copy that is days old.
 
-    A complaint that lasted less than ``lasts_seconds`` was a start or an election. A complaint is over after a silence
-    of three times its usual interval, and at the latest after ``silent_seconds``. An orderly stop ends it too, and so
-    do routes that opened after its last line and are still open.
+    The complaint must have lasted ``lasts_seconds``, because a normal start or election also causes a few such lines.
+    It is over if the server was stopped, has reconnected its routes, or has not repeated the line for too long.
     """
     if log.stopped or event.count < FEWEST:
         return False  # an orderly stop, or so few lines that they may be a coincidence
-    has_reconnected = event.routes_since >= _RECONNECTED_ROUTES
     if event.first_at is None or event.last_at is None or log_end is None:
-        # in a log without times, only the number of lines can show that it continues
-        return event.count >= REPEATED and not has_reconnected
+        # in a log without times, only the number of lines can show that the complaint continues
+        return event.count >= REPEATED and not _has_reconnected(event)
     silence = log_end - event.last_at
-    # a new route can still be refused a moment later, so it counts only after some silence. But it disproves at once
-    # that the address is unreachable
-    has_settled = silence >= _SETTLED_SECONDS or event.about == UNREACHABLE
-    if has_reconnected and has_settled:
+    if _is_ended_by_new_routes(event, silence):
         return False
-    lasted = event.last_at - event.first_at
-    # a complaint that floods the log has begun before the part that was read
-    has_lasted = lasted >= lasts_seconds or _fills_the_tail(log, event)
-    usual_interval = lasted / (event.count - 1)
-    max_silence = min(silent_seconds, max(_MIN_SILENCE_SECONDS, _MISSED_INTERVALS * usual_interval))
+    duration = event.last_at - event.first_at
+    # if the complaint fills the whole part of the log that was read, it began earlier than its first line there
+    has_lasted = duration >= lasts_seconds or _fills_the_tail(log, event)
+    max_silence = min(silent_seconds, _longest_usual_silence(event, duration))
     return has_lasted and silence <= max_silence
+
+
+def _has_reconnected(event: LogEvent) -> bool:
+    """Tell whether enough routes opened after the last line of a complaint, and are still open."""
+    return event.routes_since >= _RECONNECTED_ROUTES
+
+
+def _is_ended_by_new_routes(event: LogEvent, silence: float) -> bool:
+    """Tell whether new routes prove that a complaint is over. ``silence`` is the seconds since its last line.
+
+    The other server can still refuse a route a moment after it has opened, so new routes count only after some
+    silence. The exception is a complaint that an address is unreachable: an open route disproves that at once.
+    """
+    return _has_reconnected(event) and (silence >= _SETTLED_SECONDS or event.about == UNREACHABLE)
+
+
+def _longest_usual_silence(event: LogEvent, duration: float) -> float:
+    """Return for how many seconds a complaint may pause and still count as ongoing: a few of its usual intervals."""
+    usual_interval = duration / (event.count - 1)
+    return max(_MIN_SILENCE_SECONDS, _MISSED_INTERVALS * usual_interval)
 
 
 def _fills_the_tail(log: Log, event: LogEvent) -> bool:

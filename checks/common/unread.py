@@ -62,16 +62,20 @@ def if_outvoted(
 ) -> tuple[Remedy, ...]:
     """Return ``remedies``, which change ``differing_nodes``, unless unread nodes could show that those nodes are right.
 
-    In that case, return the remedy that reads the unread nodes. That is so if the nodes that are known to agree with
-    each other are not a majority. A node is unread if its evidence of this ``kind`` is missing.
+    For example, node1 and node2 have different values, and node3 was not read. Either value could be that of the
+    majority, so the only remedy is to read node3. ``kind`` is the kind of evidence that contains the value.
     """
     unread_nodes = unread(cluster, kind)
     if not unread_nodes and cluster.size - len(differing_nodes) < cluster.majority:
-        # all nodes were read, and still no value has a majority. The data then decides, so a node counts as unread if
-        # access to its store or its account files is denied
-        gaps = gaps_of(cluster, Kind.STORE, Kind.ACCOUNT_FILES)
-        unread_nodes = tuple(sorted({gap.node for gap in gaps if gap.node and gap.missing.state is State.DENIED}))
+        # all nodes were read, and still no value has a majority. The stored data must then show which value is right
+        unread_nodes = _nodes_with_denied_data(cluster)
     agreeing_count = cluster.size - len({*differing_nodes, *unread_nodes})
     if differing_nodes and unread_nodes and agreeing_count < cluster.majority:
         return (find_out(cluster, unread_nodes, "which node must change"),)
     return remedies
+
+
+def _nodes_with_denied_data(cluster: Cluster) -> tuple[str, ...]:
+    """Return the nodes whose store or account files the doctor has no permission to read."""
+    gaps = gaps_of(cluster, Kind.STORE, Kind.ACCOUNT_FILES)
+    return tuple(sorted({gap.node for gap in gaps if gap.node and gap.missing.state is State.DENIED}))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from itertools import takewhile
 
 from symphony_doctor.api import Cluster, Difference, Finding, Remedy, Seen, Setting
@@ -28,31 +29,46 @@ def with_directions(
 ) -> Finding:
     """Let the operator choose between reverting a differing value and copying it to the other nodes.
 
-    The choice is offered only if an operator may have changed the value on purpose. Otherwise the finding is returned
-    unchanged, with its remedy that reverts the value.
-
-    In ``difference``, ``odd`` are the nodes with an unusual value, ``model`` is a node with the usual one, and ``path``
-    is the key. ``settings`` has all settings of the ``file`` by node.
+    The choice is offered only if an operator may have changed the value on purpose: the node works with it, and its
+    file is newer than that of a node with the usual value. Otherwise the finding is returned unchanged, with its remedy
+    that reverts the value. ``settings`` has all settings of the ``file`` by node.
     """
-    if difference.model is None or not difference.path:
+    usual_node = difference.model
+    unusual_nodes = difference.odd
+    if usual_node is None or not difference.path:
         return finding  # there is no usual value to revert to, or no key to copy
-    usual_nodes = sorted(difference.values.keys() - set(difference.odd))
-    # a missing or empty value, a key and the salt are never a choice
-    candidates = [name for name in difference.odd if _may_be_chosen(cluster, name, difference.path, settings)]
-    # those that work, and whose file is newer than that of a node with the usual value
+    usual_nodes = sorted(difference.values.keys() - set(unusual_nodes))
+    # nobody is asked to copy a missing or empty value, or a secret of the cluster such as a seed or the salt
+    candidates = [name for name in unusual_nodes if _may_be_chosen(cluster, name, difference.path, settings)]
     changed_nodes = changed_on_purpose(cluster, file, candidates, usual_nodes)
     if not changed_nodes:
         return finding
+    copy_remedies = _copy_remedies(cluster, file, difference, settings, changed_nodes, usual_node)
+    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
+
+
+def _copy_remedies(
+    cluster: Cluster,
+    file: str,
+    difference: Difference,
+    settings: Settings,
+    changed_nodes: Iterable[str],
+    usual_node: str,
+) -> list[Remedy]:
+    """Return one remedy for each new value on the ``changed_nodes``, which copies it to all nodes with another value.
+
+    ``usual_node`` is a node that still has the usual value. ``settings`` has all settings of the ``file`` by node.
+    """
     value_by_node = {name: shown for name, (shown, _) in difference.values.items()}
     changed_nodes_by_value = by_key((value_by_node[name], name) for name in changed_nodes)
-    copy_remedies: list[Remedy] = []
+    remedies: list[Remedy] = []
     for new_value, sources in changed_nodes_by_value.items():
-        # empty if the value must not be copied, for example because it is specific to one host
-        key = _key_to_spread(file, difference, settings[sources[0]], settings[difference.model])
+        # the key is empty if the value must not be copied, for example because it is specific to one host
+        key = _key_to_spread(file, difference, settings[sources[0]], settings[usual_node])
         if key:
             targets = [name for name, value in value_by_node.items() if value != new_value]
-            copy_remedies.append(spread(cluster, file, key, sources, targets))
-    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
+            remedies.append(spread(cluster, file, key, sources, targets))
+    return remedies
 
 
 def _may_be_chosen(cluster: Cluster, name: str, path: tuple[str, ...], settings: Settings) -> bool:
@@ -62,20 +78,26 @@ def _may_be_chosen(cluster: Cluster, name: str, path: tuple[str, ...], settings:
 
 
 def is_key(cluster: Cluster, name: str, setting: Setting) -> bool:
-    """Tell whether a setting of a node is a seed, a JWT, a password or the salt."""
-    config = node_of(cluster, name).symphony_config
-    if isinstance(config, Seen):
-        places_of_keys = {seed.where for seed in config.value.seeds} | {token.where for token in config.value.tokens}
-        if setting.where in places_of_keys:
-            return True
+    """Tell whether a setting of the node ``name`` is part of the cluster's identity: a seed, JWT, password or salt."""
+    if _is_seed_or_jwt(cluster, name, setting):
+        return True
     group = setting.path[0].lower()
     # the secrets in oidc, rbac and naming come from the OIDC provider, and are not part of the cluster's identity
     if group in _PROVIDER_GROUPS:
         return False
     is_store_key = setting.path == ("jetstream", "key")
     is_named_like_key = _KEY_NAME.search(setting.key.lower()) is not None or group == "security"
-    # a value that may be shown, such as the lifetime of a token, is not a key
+    # the name alone is not enough: the lifetime of a token has such a name, but is not secret
     return is_store_key or (setting.secret and is_named_like_key)
+
+
+def _is_seed_or_jwt(cluster: Cluster, name: str, setting: Setting) -> bool:
+    """Tell whether a setting is at a place where the node's symphony.config contains a seed or a JWT."""
+    config = node_of(cluster, name).symphony_config
+    if not isinstance(config, Seen):
+        return False
+    places_of_keys = {seed.where for seed in config.value.seeds} | {token.where for token in config.value.tokens}
+    return setting.where in places_of_keys
 
 
 def _key_to_spread(
@@ -95,16 +117,27 @@ def _key_to_spread(
     if added_path := first_lacking(path, usual_paths):
         path = added_path
         if file == "symphony.config" and _lacks_sibling_of(path, changed_paths, usual_paths):
-            return ""  # one key is new and one is missing: its name is misspelt
+            return ""  # the node has a new key and lacks a usual key next to it, so the new key is a misspelling
     copied_settings = [setting for setting in changed_settings if setting.path[: len(path)] == path]
-    if any(_HOST_SPECIFIC_KEY.fullmatch(setting.key.lower()) for setting in copied_settings):
+    if _has_host_specific_key(copied_settings):
         return ""
     is_list_or_block = path != difference.path
-    takes_secret_along = is_list_or_block and any(setting.secret for setting in copied_settings)
-    # the exception is a group such as oidc, whose secrets come from the provider and are not part of the identity
-    if takes_secret_along and path[0].lower() not in _PROVIDER_GROUPS:
+    if is_list_or_block and _has_secret_of_cluster(path, copied_settings):
         return ""
     return ".".join(path)
+
+
+def _has_host_specific_key(settings: list[Setting]) -> bool:
+    """Tell whether one of the settings has a value that is right for only one host."""
+    return any(_HOST_SPECIFIC_KEY.fullmatch(setting.key.lower()) for setting in settings)
+
+
+def _has_secret_of_cluster(path: tuple[str, ...], settings: list[Setting]) -> bool:
+    """Tell whether the list or block at ``path``, which consists of ``settings``, contains a secret of the cluster.
+
+    The secrets in a group such as oidc do not count: they come from the OIDC provider.
+    """
+    return any(setting.secret for setting in settings) and path[0].lower() not in _PROVIDER_GROUPS
 
 
 def _lacks_sibling_of(path: tuple[str, ...], paths: set[tuple[str, ...]], usual_paths: set[tuple[str, ...]]) -> bool:

@@ -58,13 +58,17 @@ def config_pitfall(cluster: Cluster) -> Iterator[Finding | Gap]:
         if config.value.unknown:
             yield Gap(node, config.value.unresolved)
         for pitfall in config.value.pitfalls:
-            lacks_server_name = pitfall.key == "server_name" and pitfall.written.startswith("no ")
-            if lacks_server_name and cluster.size <= 1:
+            if _is_missing_server_name(pitfall) and cluster.size <= 1:
                 continue  # a node without peers needs no name yet
             same_pitfalls.setdefault((pitfall.key, pitfall.read, pitfall.advice), {})[node] = pitfall
     for _, pitfall_by_node in sorted(same_pitfalls.items()):
         yield _pitfall_finding(pitfall_by_node)
     yield from _misspelled_everywhere(cluster)
+
+
+def _is_missing_server_name(pitfall: ConfigPitfall) -> bool:
+    """Tell whether the pitfall is that nats.config does not set server_name."""
+    return pitfall.key == "server_name" and pitfall.written.startswith("no ")
 
 
 def _pitfall_finding(pitfall_by_node: dict[str, ConfigPitfall]) -> Finding:

@@ -53,11 +53,8 @@ class PoolInFile(Struct, frozen=True):
 def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list[Gap]]:
     """Return the pools of the load balancers that lead to one service of the nodes, and the gaps in that list.
 
-    If no pool leads there, that is a gap too: the files say nothing about that service. A place that leads to something
-    unknown is also a gap. But if the service has pools, and all are known to be in use, such a place is taken to belong
-    to another application.
-
-    A pool is a group of servers behind a load balancer. A gap is a reason why the list may be incomplete.
+    A pool is a group of servers behind a load balancer. A gap is a reason why the list may be incomplete: a file was
+    not read, a file forwards to an unknown target, a node's port is unknown, or no pool leads to the service at all.
     """
     pools: list[PoolInFile] = []
     gaps: list[Gap] = []
@@ -66,18 +63,10 @@ def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list
         if isinstance(balancer.content, Missing):
             gaps.append(Gap(None, balancer.content))
             continue
-        balancing = balancer.content.value
-        # the places in the file whose target could not be worked out
-        unknown_targets += (Gap(None, missing) for missing in balancing.undecided)
-        for pool in balancing.pools:
-            if isinstance(pool.service, Missing):
-                # an absent service means that the pool is known to belong to another application
-                if not pool.service.is_absence:
-                    unknown_targets.append(Gap(None, pool.service))
-            elif pool.service.value is service and is_used(pool, balancing):
-                pools.append(PoolInFile(balancer.path, balancing.program, pool))
-    is_service_covered = bool(pools) and all(placed.pool.used_by for placed in pools)
-    if not is_service_covered:
+        unknown_targets += _unknown_targets(balancer.content.value)
+        pools += _used_pools(balancer.path, balancer.content.value, service)
+    # if the pools of the service were found, an unknown target is assumed to belong to another application
+    if not _are_known_to_be_used(pools):
         gaps += unknown_targets
     _, unknown_ports = known(cluster, lambda node: port_of(node, service))
     gaps += unknown_ports
@@ -85,6 +74,28 @@ def pools_of(cluster: Cluster, service: Service) -> tuple[list[PoolInFile], list
         why = f"none of the given load balancers forwards to a {service.value} port"
         gaps.append(Gap(None, Missing(State.ABSENT, why)))
     return pools, gaps
+
+
+def _unknown_targets(balancing: Balancing) -> list[Gap]:
+    """Return a gap for each place and each pool in a load balancer's file whose target could not be worked out."""
+    missing_services = [pool.service for pool in balancing.pools if isinstance(pool.service, Missing)]
+    # an absent service is not unknown: it means that the pool belongs to another application
+    unknown_services = [missing for missing in missing_services if not missing.is_absence]
+    return [Gap(None, missing) for missing in (*balancing.undecided, *unknown_services)]
+
+
+def _used_pools(path: str, balancing: Balancing, service: Service) -> list[PoolInFile]:
+    """Return the pools in the file at ``path`` that lead to ``service`` and that the load balancer uses."""
+    return [
+        PoolInFile(path, balancing.program, pool)
+        for pool in balancing.pools
+        if not isinstance(pool.service, Missing) and pool.service.value is service and is_used(pool, balancing)
+    ]
+
+
+def _are_known_to_be_used(pools: list[PoolInFile]) -> bool:
+    """Tell whether there is at least one pool, and the files show for each pool what forwards to it."""
+    return bool(pools) and all(pool_in_file.pool.used_by for pool_in_file in pools)
 
 
 def forwardings(pools: Iterable[PoolInFile]) -> list[tuple[PoolInFile, Forwarding]]:

@@ -286,9 +286,9 @@ def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Compla
     That is the cause of a failed TLS handshake, else that of a failed dial, else an entry in the table of known errors.
     """
     nodes = _nodes(complaints)
-    # the complaints that state this cause; without a cause, all complaints
+    # if a TLS handshake failed, only the complaints that state its cause are used to name the remote peers
     tls_cause, telling_complaints = handshake_cause(complaints) or (None, complaints)
-    # by cause, such as a closed port
+    # one remedy for each cause of a failed dial, such as a closed port; the key is the text of the cause
     dial_remedies = _dial_remedies(cluster, complaints) if reason == UNREACHABLE else {}
     detail = _name_remote_peers(telling_complaints)
     remedies: list[Remedy] = []
@@ -299,7 +299,6 @@ def _route_errors_finding(cluster: Cluster, reason: str, complaints: list[Compla
         cause = tls_cause.words
         remedies.append(tls_cause.remedy)
     elif dial_remedies:
-        # the causes are the keys; an empty one gives the general text
         cause = ", ".join(dial_remedies) or _REASONS[UNREACHABLE]
         # if a node has moved to a new machine, correcting the routes to it comes first
         remedies += (*follow_moved_node(cluster), *dial_remedies.values())
@@ -337,25 +336,31 @@ def _name_remote_peers(complaints: Iterable[Complaint]) -> str:
 def _end_stale_dials(cluster: Cluster, complaints: Sequence[Complaint]) -> Iterator[Remedy]:
     """Yield the restart of servers that keep dialling a dedicated route for an account that no longer has one.
 
-    An account has a route of its own (it is "pinned") if it is a node's system account, or in cluster.accounts. A node
-    that ran with another identity has announced such a route for its former system account. The others dial it among
-    themselves, without a pause and without an end (route.go, processImplicitRoute).
+    A node that once ran with another identity has announced a dedicated route for its former system account. The other
+    servers then dial that route among themselves, and never stop (route.go, processImplicitRoute).
     """
     # the log lines are "Unable to lookup account KEY"
     matches = (_LOOKED_UP.search(complaint.event.text) for complaint in complaints)
     dialled_accounts = {match[1] for match in matches if match}
-    pinned_accounts = []
-    for node in cluster.nodes:
-        if not isinstance(node.nats_config, Seen) or not isinstance(node.system_account, Seen):
-            return  # this node may pin the account
-        pinned_accounts.append(node.system_account.value)
-        settings = node.nats_config.value.settings
-        pinned_accounts += [setting.shown for setting in settings if setting.key.startswith("cluster.accounts")]
-    is_any_pinned = any(account in " ".join(pinned_accounts) for account in dialled_accounts)
-    if dialled_accounts and not is_any_pinned:
+    if not _may_have_dedicated_route(cluster, dialled_accounts) and dialled_accounts:
         yield restart(
             _nodes(complaints), "no node has a route for that account any more, but the servers keep dialling one"
         )
+
+
+def _may_have_dedicated_route(cluster: Cluster, accounts: set[str]) -> bool:
+    """Tell whether some node may be configured with a dedicated route for one of the ``accounts``.
+
+    A server has such a route for its system account, and for each account in cluster.accounts of nats.config.
+    """
+    configured_accounts = []
+    for node in cluster.nodes:
+        if not isinstance(node.nats_config, Seen) or not isinstance(node.system_account, Seen):
+            return True  # the configuration of this node is unknown, so it cannot be ruled out
+        configured_accounts.append(node.system_account.value)
+        settings = node.nats_config.value.settings
+        configured_accounts += [setting.shown for setting in settings if setting.key.startswith("cluster.accounts")]
+    return any(account in " ".join(configured_accounts) for account in accounts)
 
 
 _LOOKED_UP = re.compile(r"Unable to lookup account \W*(\w+)")

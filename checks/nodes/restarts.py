@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import pairwise
 
 from symphony_doctor.api import (
@@ -64,9 +65,8 @@ def server_crashing(
     logs = yield from require(cluster, lambda node: node.log)
     for node in cluster.nodes:
         fatal = fatal_line(node)
-        has_second_process = fatal is not None and fatal.reason is FatalReason.ADDRESS_IN_USE and node.is_up
-        # a server that cannot start names the reason itself
-        cannot_start = fatal is not None and not has_second_process
+        # a server that cannot start at all is not crashing: its log ends with a fatal line that gives the reason
+        cannot_start = fatal is not None and not _is_from_second_process(fatal, node)
         if node.name not in logs or cannot_start:
             continue
         for log in logs[node.name].value:
@@ -74,6 +74,11 @@ def server_crashing(
             if finding := _judge_log(node, log, fatal, cluster.observed_at, most_restarts, recent_seconds):
                 yield finding
                 break
+
+
+def _is_from_second_process(fatal: FatalLine, node: Node) -> bool:
+    """Tell whether a fatal line comes from a second process, which found its port taken by the running server."""
+    return fatal.reason is FatalReason.ADDRESS_IN_USE and node.is_up
 
 
 def _judge_log(
@@ -87,24 +92,35 @@ def _judge_log(
     ``second_process_line`` is given if the server runs while a second process of the node fails to open its ports. The
     crashes in the log are then the failed starts of that process.
     """
-    interrupted_starts = [time for time in log.interrupted if now - time <= recent_seconds]
+    interrupted_starts = _recent(log.interrupted, now, recent_seconds)
     if len(interrupted_starts) >= _MIN_INTERRUPTED_STARTS and not node.is_up:
         return _interrupted_starts_finding(node, log, len(interrupted_starts))
-    is_of_several_servers = bool({*log.former_names} - {log.server_name})
-    if is_of_several_servers:
-        return None  # in such a log, one start follows another without a shutdown
-    has_second_process = second_process_line is not None
-    if log.fatal is not None and not has_second_process:
-        # the last run ended with a fatal line. Its cause is gone, and the next start shows whether another one is left
-        return None
-    all_crashes = log.crashes if has_second_process else _without_failed_starts(log)
-    crashes = [time for time in all_crashes if now - time <= recent_seconds]
-    is_running = node.is_up and not has_second_process
-    if len(crashes) < most_restarts or not _may_crash_again(log, crashes, now, is_running=is_running):
-        return None
+    if _mixes_several_servers(log):
+        return None  # the start of one server follows that of another without a shutdown, which looks like a crash
+
     if second_process_line is not None:
-        return _second_process_finding(node.name, second_process_line, len(crashes))
-    return _crashes_finding(node.name, log, crashes, now)
+        failed_starts = _recent(log.crashes, now, recent_seconds)
+        if len(failed_starts) >= most_restarts and _may_crash_again(log, failed_starts, now, is_running=False):
+            return _second_process_finding(node.name, second_process_line, len(failed_starts))
+        return None
+
+    if log.fatal is not None:
+        # the last run ended with a fatal line whose cause is gone. Only the next start can show whether it crashes
+        return None
+    crashes = _recent(_without_failed_starts(log), now, recent_seconds)
+    if len(crashes) >= most_restarts and _may_crash_again(log, crashes, now, is_running=node.is_up):
+        return _crashes_finding(node.name, log, crashes, now)
+    return None
+
+
+def _recent(times: Iterable[float], now: float, seconds: float) -> list[float]:
+    """Return the ``times`` that are at most ``seconds`` ago."""
+    return [time for time in times if now - time <= seconds]
+
+
+def _mixes_several_servers(log: Log) -> bool:
+    """Tell whether servers with different names have written to this log."""
+    return bool({*log.former_names} - {log.server_name})
 
 
 _MIN_INTERRUPTED_STARTS = 2

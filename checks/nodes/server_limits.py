@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import NamedTuple
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     AnyStep,
@@ -84,14 +87,19 @@ def server_limit(
             yield _connections_finding(node, seen)
         if is_nearly_reached(seen.value.ha_assets, seen.value.max_ha_assets):
             yield _ha_assets_finding(node, seen)
-    out_of_files = dict(recent_events(cluster, logs, LogKind.FILES, recent_seconds))
-    for node, event in out_of_files.items():
+    out_of_files = recent_events(cluster, logs, LogKind.FILES, recent_seconds)
+    for node, event in _last_of_running_nodes(cluster, out_of_files):
+        yield _open_files_finding(cluster, node, event)
+    dropped_requests = recent_events(cluster, logs, LogKind.REQUESTS, recent_seconds)
+    for node, event in _last_of_running_nodes(cluster, dropped_requests):
+        yield _dropped_requests_finding(node, event)
+
+
+def _last_of_running_nodes(cluster: Cluster, events: Iterable[tuple[str, LogEvent]]) -> Iterator[tuple[str, LogEvent]]:
+    """Yield each node that is not down, with the last of its ``events``."""
+    for node, event in dict(events).items():
         if not node_of(cluster, node).is_down:
-            yield _open_files_finding(cluster, node, event)
-    dropping_requests = dict(recent_events(cluster, logs, LogKind.REQUESTS, recent_seconds))
-    for node, event in dropping_requests.items():
-        if not node_of(cluster, node).is_down:
-            yield _dropped_requests_finding(node, event)
+            yield node, event
 
 
 def _connections_finding(node: str, seen: Seen[Server]) -> Finding:
@@ -276,10 +284,11 @@ def server_stalled(
     # for each node, a complaint about slowness that its log repeats often and long enough
     slow_lines: dict[str, LogEvent] = {}
     for name, event in recent_events(cluster, logs, LogKind.STALLED, recent_seconds):
-        is_ongoing = event.count >= least_stalls and event.lasted is not None and event.lasted >= least_seconds
+        if not _is_repeated_for_long(event, least_stalls, least_seconds):
+            continue
         # a server that stalls as a whole is also slow for each request, so the line about the whole server wins
         is_about_whole_server = not event.about
-        if is_ongoing and (is_about_whole_server or name not in slow_lines):
+        if is_about_whole_server or name not in slow_lines:
             slow_lines[name] = event
     for node in cluster.nodes:
         # a server that hangs counts as down, but is in a stall right now
@@ -287,42 +296,84 @@ def server_stalled(
             yield from _judge_stalls(cluster, node, slow_lines.get(node.name), recent_seconds, throttled_percent)
 
 
+def _is_repeated_for_long(event: LogEvent, min_count: float, min_seconds: float) -> bool:
+    """Tell whether a log repeats a line at least ``min_count`` times, over at least ``min_seconds``."""
+    return event.count >= min_count and event.lasted is not None and event.lasted >= min_seconds
+
+
+class _StallSigns(NamedTuple):
+    """The signs that a server stalls, which means that its process pauses for seconds."""
+
+    slow_line: LogEvent | None
+    """A complaint about slowness that the server's own log repeats."""
+    stall_times: list[float]
+    """The times at which the stalls ended that elections in the logs reveal."""
+    has_long_stall: bool
+    """Whether one of these stalls lasted 10 seconds or more."""
+    first_delay: float
+    """The seconds by which the server responded later than the others in the first sample; 0 if less than one."""
+    second_delay: float
+    """The delay in the second sample, even if it is less than a second; 0 if there is only one sample."""
+    hangs_now: bool
+
+    def is_repeated(self) -> bool:
+        """Tell whether the server has stalled more than once, or was late in both samples."""
+        stall_count = len(self.stall_times) + (1 if self.hangs_now else 0)
+        return stall_count > 1 or bool(self.first_delay and self.second_delay)
+
+    def is_only_first_delay(self) -> bool:
+        """Tell whether the server was late in the first sample, without a long stall or a hang to confirm it."""
+        return bool(self.first_delay) and not self.has_long_stall and not self.hangs_now
+
+    def shows_a_stall(self) -> bool:
+        """Tell whether the logs show a long stall, or the server was a second late in one of the samples."""
+        return self.has_long_stall or bool(self.first_delay) or self.second_delay >= 1
+
+    def evidence(self) -> list[tuple[str, str]]:
+        """Return the place and the text of each sign. Of the stalls in the logs, only the last three are listed."""
+        entries = [(self.slow_line.where, self.slow_line.text)] if self.slow_line else []
+        entries += [("log", f"a stall until {time_words(time)}") for time in self.stall_times[-3:]]
+        for delay in (self.first_delay, self.second_delay):
+            if delay:
+                entries.append(("INFO, ROUTEZ", f"a response after {delay:.1f} s"))
+        return entries
+
+
 def _judge_stalls(
     cluster: Cluster, node: Node, slow_line: LogEvent | None, recent_seconds: float, throttled_percent: float
 ) -> Iterator[Finding | Gap]:
-    """Report the stalls of one server that is up or hangs. ``slow_line`` is its own repeated complaint, if it has one.
+    """Report the stalls of one server that is up or hangs. ``slow_line`` is a complaint of slowness in its own log.
 
-    The other signs are stalls that elections in the logs reveal, and late responses in the two samples. A single stall
-    gets a milder finding. A late response in the only sample is a gap, because nothing confirms it.
+    Repeated stalls get the full finding, and a single stall a milder one. If the only sign is one late response, and
+    there is no second sample to confirm it, the check is skipped for this node.
     """
     stall_times, has_long_stall = logged_stalls(cluster, node, recent_seconds)
-    # the seconds by which it responded later than the others in each sample; 0 if it was not late
     first_delay, second_delay = delays(cluster, node)
-    signs = [(slow_line.where, slow_line.text)] if slow_line else []
-    signs += [("log", f"a stall until {time_words(time)}") for time in stall_times[-3:]]
-    signs += [("INFO, ROUTEZ", f"a response after {delay:.1f} s") for delay in (first_delay, second_delay) if delay]
-    # the caller passes a node that is down only if its server hangs
-    hangs_now = node.is_down
-    stall_count = len(stall_times) + (1 if hangs_now else 0)
-    is_repeated = stall_count > 1 or bool(first_delay and second_delay)
-    # it was late once, there is no other sample, and nothing else shows a stall
-    is_unconfirmed = bool(first_delay) and isinstance(cluster.earlier, Missing) and not has_long_stall and not hangs_now
-    if slow_line or is_repeated:
-        # a log line about one slow request does not show that the whole server stops
-        names_single_request = bool(slow_line and slow_line.about)
-        yield _stalls_finding(node, signs, throttled_percent, is_whole=is_repeated or not names_single_request)
-    elif is_unconfirmed:
+    # a server that hangs counts as down
+    signs = _StallSigns(slow_line, stall_times, has_long_stall, first_delay, second_delay, hangs_now=node.is_down)
+    has_only_one_sample = isinstance(cluster.earlier, Missing)
+    if signs.is_repeated():
+        yield _stalls_finding(node, signs.evidence(), throttled_percent, is_whole=True)
+    elif slow_line:
+        # a log line that is about one slow request does not show that the whole server pauses
+        yield _stalls_finding(node, signs.evidence(), throttled_percent, is_whole=not slow_line.about)
+    elif has_only_one_sample and signs.is_only_first_delay():
         yield Gap(node.name, Missing.of(Reason.UNCONFIRMED, detail=f"{node.name} responds late"))
-    elif has_long_stall or first_delay or second_delay >= 1:
-        how_long = "for 10 s or more" if has_long_stall else "briefly"
-        yield replace(
-            _stalls_finding(node, signs, throttled_percent, is_whole=True),
-            title=f"{node.name} stalled {how_long} in the last minutes",
-            detail="Writes through it may have timed out. Use --watch to see whether it happens again.",
-            # one stall does not explain what is wrong with the node minutes later
-            subject=Subject("cluster", f"stall of {node.name}"),
-            severity=Severity.WARNING if has_long_stall else Severity.INFO,
-        )
+    elif signs.shows_a_stall():
+        yield _single_stall_finding(node, signs, throttled_percent)
+
+
+def _single_stall_finding(node: Node, signs: _StallSigns, throttled_percent: float) -> Finding:
+    """Return the finding for one stall: a warning if it lasted 10 seconds or more, and otherwise information."""
+    how_long = "for 10 s or more" if signs.has_long_stall else "briefly"
+    return replace(
+        _stalls_finding(node, signs.evidence(), throttled_percent, is_whole=True),
+        title=f"{node.name} stalled {how_long} in the last minutes",
+        detail="Writes through it may have timed out. Use --watch to see whether it happens again.",
+        # the subject is not the node, because one stall must not be taken as the cause of the node's later problems
+        subject=Subject("cluster", f"stall of {node.name}"),
+        severity=Severity.WARNING if signs.has_long_stall else Severity.INFO,
+    )
 
 
 @check(

@@ -90,27 +90,25 @@ def server_unhealthy(cluster: Cluster, *, settling_seconds: int = 10) -> Iterato
         problems = _persistent_problems(seen.value, earlier)
         if not problems:
             continue
-        was_healthy = earlier is not None and earlier.ok
         if node not in gaps_of_young_servers:
             yield _unhealthy_finding(node, problems)
-        elif not was_healthy:
-            # the check is skipped for it. If it was healthy in the earlier sample, nothing is reported at all
+        elif earlier is None or not earlier.ok:
+            # this server has just started and has not been seen healthy yet, so the check is skipped for it
             yield gaps_of_young_servers[node]
 
 
 def _unhealthy_finding(node: str, problems: tuple[str, ...]) -> Finding:
     """Return the finding for the problems that a server reports. It is only information if the server just copies."""
-    # copying is normal, as after a scale-up. Another check (JS003) reports a replica that does not get nearer to its
-    # leader
+    # it is normal that a server copies a stream, for example after a scale-up. If a replica makes no progress with
+    # that, the check of replicas (JS003) reports it
     is_copying = all("catching up" in problem for problem in problems)
-    # a server that did not load a stream at its start does not try again
-    is_unloaded = any("stream not found" in problem or "group node missing" in problem for problem in problems)
+
     detail = "Reported by the health check of the server"
     detail += f", with {plural(len(problems) - 1, 'more problem')}." if len(problems) > 1 else "."
     if is_copying:
         detail += " The server is copying the stream from its leader."
     remedies = [check_log((node,), 200)]
-    if is_unloaded:
+    if _has_unloaded_stream(problems):
         remedies.insert(0, restart((node,), "the server then loads the stream"))
     return node_finding(
         title=f"{node} is not healthy: {problems[0]}",
@@ -121,6 +119,11 @@ def _unhealthy_finding(node: str, problems: tuple[str, ...]) -> Finding:
         # the key of nats.config whose value leads to this finding
         from_settings=("jetstream.max_file",) if "insufficient storage" in problems[0] else (),
     )
+
+
+def _has_unloaded_stream(problems: tuple[str, ...]) -> bool:
+    """Tell whether a server reports a stream that it did not load at its start. It does not try again by itself."""
+    return any("stream not found" in problem or "group node missing" in problem for problem in problems)
 
 
 def _persistent_problems(now: Health, before: Health | None) -> tuple[str, ...]:

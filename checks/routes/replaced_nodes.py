@@ -68,31 +68,39 @@ def _how_to_stop(cluster: Cluster, node: Node | None, place: str) -> str:
 
 
 def _successors(cluster: Cluster, node: Node) -> list[str]:
-    """Return the nodes that have probably replaced a running node: those that it has no route to.
+    """Return the nodes that have probably replaced a running node: those that are missing in its own routes.
 
-    Return none unless the other nodes are a whole cluster without it: an odd number of at least three, which have
-    routes to each other but not to this node, and which have all replicas.
+    For example, node4 has replaced node3, and then the old machine of node3 was started again. The list is empty
+    unless the other nodes are a whole cluster without ``node``: an odd number of at least three, which have routes to
+    each other but not to ``node``, and which have all replicas.
     """
     others = [other for other in cluster.nodes if other is not node]
-    # an odd number of at least three
-    is_cluster_size = len(others) > 1 and len(others) % 2 == 1
-    if not node.is_up or not is_cluster_size:
+    are_enough_for_cluster = len(others) > 1 and len(others) % 2 == 1
+    if not node.is_up or not are_enough_for_cluster:
         return []
-    for other in others:
-        stray_routes, nodes_without_route = wrong_routes(cluster, other)
-        lacks_only_this_node = not stray_routes and nodes_without_route == [node.name]
-        if not items_of(other.configured_routes) or not lacks_only_this_node:
-            return []
-    servers_with_replicas: set[str] = set()
-    for stream in cluster.streams:
-        if stream.by_leader and stream.state is not None:
-            servers_with_replicas.add(stream.state.leader)
-            servers_with_replicas.update(replica.name for replica in stream.state.replicas)
+    if not all(_lacks_only_route_to(cluster, other, node) for other in others):
+        return []
+    servers_with_replicas = _servers_with_replicas(cluster)
     if not servers_with_replicas or node.peer_name in servers_with_replicas:
         return []
-    # the nodes that are missing in its own routes
-    _, successors = wrong_routes(cluster, node)
-    return successors
+    _, nodes_without_route = wrong_routes(cluster, node)
+    return nodes_without_route
+
+
+def _lacks_only_route_to(cluster: Cluster, node: Node, target: Node) -> bool:
+    """Tell whether the configured routes of ``node`` lead to all other nodes except ``target``, and nowhere else."""
+    stray_routes, nodes_without_route = wrong_routes(cluster, node)
+    return bool(items_of(node.configured_routes)) and not stray_routes and nodes_without_route == [target.name]
+
+
+def _servers_with_replicas(cluster: Cluster) -> set[str]:
+    """Return the servers that lead a stream, or that the leader of a stream lists as a replica."""
+    servers: set[str] = set()
+    for stream in cluster.streams:
+        if stream.by_leader and stream.state is not None:
+            servers.add(stream.state.leader)
+            servers.update(replica.name for replica in stream.state.replicas)
+    return servers
 
 
 def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
@@ -101,9 +109,7 @@ def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
     This applies only if all nodes are known to be connected to each other. The refused logins must then come from a
     host that is not a node.
     """
-    if not all(isinstance(node.routes, Seen) for node in cluster.nodes):
-        return
-    if not all(are_connected(*pair) for pair in combinations(cluster.nodes, 2)):
+    if not _are_all_connected(cluster):
         return
     logs, _ = current_logs(cluster)
     ongoing = ongoing_complaints(cluster, logs, LogKind.ROUTE, lasts_seconds=10, silent_seconds=10)
@@ -119,3 +125,9 @@ def _refused_machines(cluster: Cluster) -> Iterator[Finding]:
             # no commands, only an instruction: the machine is not a known node
             remedies=Remedy(_how_to_stop(cluster, None, machines), (), condition="that machine was replaced"),
         )
+
+
+def _are_all_connected(cluster: Cluster) -> bool:
+    """Tell whether all nodes report their routes, and each node is connected to every other one."""
+    are_routes_known = all(isinstance(node.routes, Seen) for node in cluster.nodes)
+    return are_routes_known and all(are_connected(*pair) for pair in combinations(cluster.nodes, 2))

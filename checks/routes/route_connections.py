@@ -145,26 +145,35 @@ def route_slow(
     Verify: `nats server report routes` shows short round trips.
     """
     yield from _gaps(cluster)
-    # by node and ID of the remote server. A pair is the two ends of one route, each as its server reports it
-    earlier_trips: dict[tuple[str, str], float] = {}
-    for pair in route_ends(earlier_sample(cluster)):
-        earlier_trips |= {(end.node.name, end.route.remote_id): _round_trip(end.route) for end in pair}
+    earlier_trips = _round_trips(earlier_sample(cluster))
+    # a pair is the two ends of one route, each as its own server reports it
     for pair in route_ends(cluster):
         first, second = pair
         if all(_round_trip(end.route) > most_round_trip for end in pair):
             is_confirmed = _is_measured_twice(cluster, pair, earlier_trips, most_round_trip)
             yield _round_trip_finding(cluster, pair, most_round_trip, is_confirmed=is_confirmed)
         for sender, receiver in ((first, second), (second, first)):
-            large = (
-                connection for connection in sender.route.details if connection.pending_bytes >= most_pending_bytes
-            )
-            backlogs = [
-                connection.pending_bytes
-                for connection in large
-                if _is_persistent(cluster, sender, connection, most_pending_bytes, most_wait_seconds)
-            ]
+            backlogs = _persistent_backlogs(cluster, sender, most_pending_bytes, most_wait_seconds)
             if backlogs:
                 yield _backlog_finding(cluster, sender.node.name, receiver.node.name, max(backlogs), most_pending_bytes)
+
+
+def _round_trips(cluster: Cluster) -> dict[tuple[str, str], float]:
+    """Return the round trip at each end of each route, by the node's name and the ID of the remote server."""
+    trips: dict[tuple[str, str], float] = {}
+    for pair in route_ends(cluster):
+        trips |= {(end.node.name, end.route.remote_id): _round_trip(end.route) for end in pair}
+    return trips
+
+
+def _persistent_backlogs(cluster: Cluster, sender: RouteEnd, min_bytes: int, min_seconds: float) -> list[int]:
+    """Return the unsent bytes of each connection of a route that has a backlog of ``min_bytes`` and does not drain."""
+    large = (connection for connection in sender.route.details if connection.pending_bytes >= min_bytes)
+    return [
+        connection.pending_bytes
+        for connection in large
+        if _is_persistent(cluster, sender, connection, min_bytes, min_seconds)
+    ]
 
 
 def _is_measured_twice(

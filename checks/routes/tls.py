@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Cluster,
     ConfiguredRoute,
     DamagedFiles,
+    Evidence,
     EvidenceEntry,
     Finding,
     Gap,
@@ -119,18 +120,21 @@ def _fill_in_pod_certificates(
     """Return the routes of a node with the certificates that the doctor could not read at a container's route port.
 
     Often only other containers can reach that port. If the target uses the tls block of its client port for routes too,
-    the certificate of the client port stands for it.
+    both ports have the same certificate, so the one from the client port is filled in.
     """
     routes = []
     for route in seen.value:
         target = cluster.node(route.targets[0]) if len(route.targets) == 1 else None
         certificate = route.certificate
         if target is not None and isinstance(certificate, Missing) and _is_container_with_one_certificate(target):
-            # a live entry is one that the port has presented, and not one from a file
-            presented = (entry for entry in items_of(target.certificates) if entry.live and entry.port is Port.CLIENT)
-            certificate = next((entry.certificate for entry in presented), certificate)
+            certificate = next(_presented_at_client_port(target), certificate)
         routes.append(replace(route, certificate=certificate))
     return replace(seen, value=tuple(routes))
+
+
+def _presented_at_client_port(node: Node) -> Iterator[Evidence[Certificate]]:
+    """Yield the certificates that the client port of a node has presented, and not those that were read from files."""
+    return (entry.certificate for entry in items_of(node.certificates) if entry.live and entry.port is Port.CLIENT)
 
 
 def _is_container_with_one_certificate(node: Node) -> bool:
@@ -169,8 +173,7 @@ def _findings_from_logs(cluster: Cluster) -> Iterator[Finding]:
 def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Finding]:
     """Report a cluster in which only some nodes use TLS for routes.
 
-    The finding names the smaller group as the nodes at fault, or all nodes in a tie. It also names a majority without
-    TLS, if some node has TLS on its routes through its client port. The first remedy always turns TLS on.
+    The first remedy always turns TLS on, even if most nodes do not use it. To turn it off is the last resort.
     """
     with_tls = tuple(sorted(node for node, seen in uses_tls.items() if seen.value))
     without_tls = tuple(sorted(node for node, seen in uses_tls.items() if not seen.value))
@@ -182,14 +185,7 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
         title = f"{listing(without_tls)} {do} not use TLS for routes, but the other nodes do"
     else:
         title = f"{listing(with_tls)} {verb(len(with_tls), 'uses', 'use')} TLS for routes, but the other nodes do not"
-    # Symphony uses the top-level tls block of the client port for routes too. If a node has its TLS from there, the
-    # nodes without TLS must change even as the majority
-    has_tls_block = any(route_tls_key(node) == "tls" for node in cluster.nodes)
-    nodes: list[str] = []
-    if len(with_tls) <= len(without_tls):
-        nodes += with_tls
-    if is_tls_usual or has_tls_block:
-        nodes += without_tls
+    nodes = _nodes_with_wrong_tls_mode(cluster, with_tls, without_tls)
     disable_tls = Remedy(
         "Disable TLS for routes on all nodes",
         (),
@@ -209,28 +205,44 @@ def _one_sided(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> Iterator[Fi
     )
 
 
+def _nodes_with_wrong_tls_mode(cluster: Cluster, with_tls: tuple[str, ...], without_tls: tuple[str, ...]) -> list[str]:
+    """Return the nodes to blame if only some use TLS for routes: the smaller group, or both groups in a tie.
+
+    Symphony uses the top-level tls block of the client port for routes too. If a node gets its TLS from that block,
+    the nodes without TLS must change, so they are named even if they are the majority.
+    """
+    has_tls_from_client_port = any(route_tls_key(node) == "tls" for node in cluster.nodes)
+    nodes: list[str] = []
+    if len(with_tls) <= len(without_tls):
+        nodes += with_tls
+    if len(without_tls) <= len(with_tls) or has_tls_from_client_port:
+        nodes += without_tls
+    return nodes
+
+
 def _enable_tls(cluster: Cluster, names: tuple[str, ...]) -> Remedy:
     """Return the remedy that copies the tls block for routes from another node to the nodes ``names``.
 
-    If their files have that block already, a restart is enough.
-
-    The model is the first other node with such a block. If none is known, the remedy reads the missing files first, or
-    else leaves the edit to the operator.
+    If their files have that block already, a restart is enough. If no other node is known to have such a block, the
+    remedy reads the missing files first, or else leaves the edit to the operator.
     """
     change = "set the tls blocks as on the other nodes"
-    for model in cluster.nodes:
-        # the name of the block that gives its routes TLS; empty if it has none, or its file was not read
-        key = route_tls_key(model)
-        if model.name in names or not key:
-            continue
-        nodes_without_block = tuple(
-            node.name for node in cluster.nodes if node.name in names and route_tls_key(node) != key
-        )
-        if not nodes_without_block:
-            return restart(names, "it then loads its tls block")
-        return copy_key(nodes_without_block, change, key=key, model=model.name)
-    read_files = read_first(cluster, Kind.NATS_CONFIG, "their tls blocks")
-    return read_files[0] if read_files else edit("nats.config", names, change)
+    source = _node_with_tls_block(cluster, except_names=names)
+    if source is None:
+        read_files = read_first(cluster, Kind.NATS_CONFIG, "their tls blocks")
+        return read_files[0] if read_files else edit("nats.config", names, change)
+    block_name = route_tls_key(source)
+    nodes_without_block = tuple(
+        node.name for node in cluster.nodes if node.name in names and route_tls_key(node) != block_name
+    )
+    if not nodes_without_block:
+        return restart(names, "it then loads its tls block")
+    return copy_key(nodes_without_block, change, key=block_name, model=source.name)
+
+
+def _node_with_tls_block(cluster: Cluster, except_names: tuple[str, ...]) -> Node | None:
+    """Return the first node whose nats.config is known to have a block that turns on TLS for routes."""
+    return next((node for node in cluster.nodes if route_tls_key(node) and node.name not in except_names), None)
 
 
 def _wrong_host_in_file(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:
@@ -261,17 +273,22 @@ def _untrusted(
 
     ``incomplete_nodes`` lack an intermediate certificate. They have their own finding, and are not compared.
     """
-    configs, _ = known(cluster, lambda node: node.nats_config)
-    # for each node with TLS on its routes: its certificate, and the CA certificates that it accepts
-    trusts: dict[str, RouteTrust] = {}
-    for name, config in configs.items():
-        if name in uses_tls and uses_tls[name].value and config.value.route_trust is not None:
-            trusts[name] = config.value.route_trust
+    trusts = _route_trust_by_node(cluster, uses_tls)
     yield from _expired_authorities(trusts, cluster.observed_at)
     comparable = {name: trust for name, trust in trusts.items() if name not in incomplete_nodes}
     largest_group = max(_trusting_groups(comparable), key=len, default=[])
     for name in sorted({*comparable} - {*largest_group}):
         yield _untrusted_finding(cluster, name, largest_group, comparable)
+
+
+def _route_trust_by_node(cluster: Cluster, uses_tls: dict[str, Seen[bool]]) -> dict[str, RouteTrust]:
+    """Return for each node with TLS on its routes its own certificate, and the CA certificates that it accepts."""
+    configs, _ = known(cluster, lambda node: node.nats_config)
+    trusts: dict[str, RouteTrust] = {}
+    for name, config in configs.items():
+        if name in uses_tls and uses_tls[name].value and config.value.route_trust is not None:
+            trusts[name] = config.value.route_trust
+    return trusts
 
 
 def _trusting_groups(trusts: dict[str, RouteTrust]) -> list[list[str]]:
@@ -406,12 +423,8 @@ def _wrong_host_finding(cluster: Cluster, address: str, dials: list[_RouteWithCe
     owner = " or ".join(targets)
     valid_names = listing(dials[0].certificate.names or ()) or "no host name"
     dialling_nodes = tuple(sorted(dial.node for dial in dials))
-    without_routes = (node.name for node in cluster.nodes if isinstance(node.routes, Seen) and not node.routes.value)
-    isolated = [name for name in without_routes if name in dialling_nodes]
-    # the configuration of no target was read, so with several targets the right one must be found first
-    are_targets_unread = all(
-        isinstance(node.configured_routes, Missing) for node in cluster.nodes if node.name in targets
-    )
+    isolated = _without_open_routes(cluster, dialling_nodes)
+    are_targets_unread = _are_configurations_unread(cluster, targets)
     detail = (
         f"It is valid for {valid_names}. {listing(dialling_nodes)} will refuse it on each new connection to {address}."
     )
@@ -426,7 +439,8 @@ def _wrong_host_finding(cluster: Cluster, address: str, dials: list[_RouteWithCe
         title=f"The certificate of {owner} is not valid for {host}, the host in its route",
         detail=detail,
         subject=Subject("route", address),
-        # an isolated node is affected too: its own certificate is not seen if the others were not read
+        # a node's certificate is examined through the routes of the other nodes. If those were not read, an isolated
+        # node may have the same fault unnoticed, so the finding names it too
         nodes=(*targets, *isolated) if are_targets_unread else targets,
         evidence=(
             EvidenceEntry(dial.node, dial.route.where, f"a certificate valid for {host}", f"{address}: {valid_names}")
@@ -434,6 +448,17 @@ def _wrong_host_finding(cluster: Cluster, address: str, dials: list[_RouteWithCe
         ),
         remedies=remedies,
     )
+
+
+def _without_open_routes(cluster: Cluster, names: tuple[str, ...]) -> list[str]:
+    """Return those of the nodes ``names`` whose servers report that they have no open route at all."""
+    isolated = (node.name for node in cluster.nodes if isinstance(node.routes, Seen) and not node.routes.value)
+    return [name for name in isolated if name in names]
+
+
+def _are_configurations_unread(cluster: Cluster, names: tuple[str, ...]) -> bool:
+    """Tell whether the configured routes of all the nodes ``names`` are unknown."""
+    return all(isinstance(node.configured_routes, Missing) for node in cluster.nodes if node.name in names)
 
 
 def _reissue_for_host(nodes: tuple[str, ...], address: str) -> Remedy:
@@ -454,20 +479,27 @@ def _reissue_for_host(nodes: tuple[str, ...], address: str) -> Remedy:
 def _route_port_certificates(cluster: Cluster, routes: _Routes) -> Iterator[tuple[str, str, Certificate]]:
     """Yield the node, the address or file, and the certificate of each route port.
 
-    A certificate is usually seen at the address in another node's route, because no route of a node leads to its own
-    port. For a running node without connections whose port has presented none, its certificate file is used instead.
+    The doctor usually gets a node's certificate when it connects to the address in another node's route. For a node
+    that runs but is not connected to any other, the certificate file can take its place.
     """
     for node in cluster.nodes:
-        entries = [entry for entry in _certificates_for_routes(node) if entry.port is Port.ROUTE]
         is_isolated = cluster.size > 1 and node.is_up and not is_connected(cluster, node)
-        if is_isolated and not any(entry.live for entry in entries):
-            for entry in entries:
-                if isinstance(entry.certificate, Seen):
-                    yield node.name, entry.where, entry.certificate.value
+        if is_isolated:
+            yield from _route_certificates_in_files(node)
     for _, route, certificate in _routes_with_certificates(routes):
         # only if it is certain which node is at that address
         if len(route.targets) == 1:
             yield route.targets[0], route.address, certificate
+
+
+def _route_certificates_in_files(node: Node) -> Iterator[tuple[str, str, Certificate]]:
+    """Yield the node, the file and the certificate for its route port, unless the port itself has presented one."""
+    entries = [entry for entry in _certificates_for_routes(node) if entry.port is Port.ROUTE]
+    if any(entry.live for entry in entries):
+        return
+    for entry in entries:
+        if isinstance(entry.certificate, Seen):
+            yield node.name, entry.where, entry.certificate.value
 
 
 def _out_of_time(cluster: Cluster, routes: _Routes) -> Iterator[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import chain
 
 from msgspec import Struct
@@ -93,20 +94,32 @@ def lb_content_policy(cluster: Cluster) -> Iterator[Finding | Gap]:
         if isinstance(page.policies, Missing):
             gaps.append(Gap(None, page.policies))
             continue
-        blocked_needs: list[tuple[ContentPolicy, _Need]] = []
-        for policy in page.policies.value:
-            # a need is a source that the policy must allow: for scripts, the WebSocket or the login
-            for need in _needs(cluster, policy, page, websockets):
-                # None: the files do not show whether the policy allows it
-                if need.is_met is None:
-                    gaps.append(_undecided_gap(policy, need))
-                elif not need.is_met:
-                    blocked_needs.append((policy, need))
+        blocked_needs, undecided = _blocked_needs(cluster, page.policies.value, page, websockets)
+        gaps += undecided
         if blocked_needs:
             finding = _blocked_finding(pool, page, blocked_needs)
             findings.setdefault(finding.subject, finding)
     yield from findings.values()
     yield from dict.fromkeys(gaps)
+
+
+def _blocked_needs(
+    cluster: Cluster, policies: Iterable[ContentPolicy], page: Forwarding, websockets: list[Forwarding]
+) -> tuple[list[tuple[ContentPolicy, _Need]], list[Gap]]:
+    """Return the needs of a page that its policies block, each with the policy that blocks it, and the gaps.
+
+    A need is a source that the browser must be allowed to use: for scripts, the WebSocket or the login. There is a gap
+    for each need of which the files do not show whether a policy allows it.
+    """
+    blocked: list[tuple[ContentPolicy, _Need]] = []
+    gaps: list[Gap] = []
+    for policy in policies:
+        for need in _needs(cluster, policy, page, websockets):
+            if need.is_met is None:
+                gaps.append(_undecided_gap(policy, need))
+            elif not need.is_met:
+                blocked.append((policy, need))
+    return blocked, gaps
 
 
 def _page_forwardings(ui_pools: list[PoolInFile]) -> list[tuple[PoolInFile, Forwarding]]:
@@ -191,11 +204,16 @@ def _has_origin_of_page(cluster: Cluster, page: Forwarding, provider: Target) ->
     if are_hosts_exact:
         return False
     # the page may be served under any name, so the provider could be one of the load balancer's unknown targets
+    return None if _forwards_to_unknown_target(cluster) else False
+
+
+def _forwards_to_unknown_target(cluster: Cluster) -> bool:
+    """Tell whether some load balancer forwards to a target that is not known to be a service of the nodes."""
     for balancer in cluster.load_balancers.get():
         if isinstance(balancer.content, Seen):
             balancing = balancer.content.value
             if balancing.undecided or any(isinstance(pool.service, Missing) for pool in balancing.pools):
-                return None
+                return True
     return False
 
 

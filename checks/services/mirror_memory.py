@@ -8,7 +8,10 @@ from symphony_doctor.api import (
     Finding,
     Gap,
     Iterator,
+    JetStream,
     Kind,
+    NatsConfig,
+    Seen,
     SettingChange,
     Severity,
     Subject,
@@ -54,30 +57,20 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
         cluster, lambda node: node.configured("jetstream.enabled", "jetstream.max_mem")
     )
     running = yield from require_staying(cluster, lambda node: node.jetstream)
-    # the jetstream block of each nats.config that enables JetStream
-    blocks = {
-        node: seen.value.jetstream
-        for node, seen in configs.items()
-        if seen.value.jetstream and seen.value.jetstream.enabled
-    }
-    zero_in_server = {
-        node: seen.where for node, seen in running.items() if seen.value.enabled and seen.value.max_memory == 0
-    }
-    zero_in_file = {node: block.where for node, block in blocks.items() if block.max_memory == 0}
+    file_limits = _limits_in_files(configs)
+    # for each node with the limit 0, the place where it was seen
+    zero_in_server = _servers_without_memory(running)
+    zero_in_file = {node: limit.where for node, limit in file_limits.items() if limit.value == 0}
     places = zero_in_server | zero_in_file
     if not places:
         return
     nodes = sorted(places)
     # only running servers still have the limit 0, and their files are known not to have it
-    are_files_corrected = not zero_in_file and all(node in blocks for node in nodes)
+    are_files_corrected = not zero_in_file and all(node in file_limits for node in nodes)
     if are_files_corrected:
         remedy = restart(nodes, "nats.config has a limit now, which the server reads at its start")
     else:
-        limits = [block.max_memory or 0 for block in blocks.values()] + [
-            seen.value.max_memory for seen in running.values()
-        ]
-        # the largest limit of any node, or else a suggested one
-        size = size_setting(max(0, *limits) or _SUGGESTED_BYTES)
+        size = size_setting(_limit_to_suggest(file_limits, running))
         change = f"set max_mem, or max_memory_store, in the jetstream block to {size}"
         remedy = edit("nats.config", nodes, change, setting=SettingChange("jetstream.max_mem", "set", size))
     yield node_finding(
@@ -88,3 +81,25 @@ def no_memory_for_mirrors(cluster: Cluster) -> Iterator[Finding | Gap]:
         evidence=(EvidenceEntry(node, places[node], "a memory limit above 0", "0") for node in nodes),
         remedies=remedy,
     )
+
+
+def _limits_in_files(configs: dict[str, Seen[NatsConfig]]) -> dict[str, Seen[int | None]]:
+    """Return the memory limit of each node whose nats.config enables JetStream; ``None`` if the file sets none."""
+    limits: dict[str, Seen[int | None]] = {}
+    for node, config in configs.items():
+        block = config.value.jetstream
+        if block and block.enabled:
+            limits[node] = Seen(block.max_memory, block.where)
+    return limits
+
+
+def _servers_without_memory(running: dict[str, Seen[JetStream]]) -> dict[str, str]:
+    """Return the nodes whose server runs JetStream with a memory limit of 0, each with the place that shows it."""
+    return {node: seen.where for node, seen in running.items() if seen.value.enabled and seen.value.max_memory == 0}
+
+
+def _limit_to_suggest(file_limits: dict[str, Seen[int | None]], running: dict[str, Seen[JetStream]]) -> int:
+    """Return the largest memory limit in any file or server, in bytes, or a default if no node has a limit above 0."""
+    in_files = [limit.value or 0 for limit in file_limits.values()]
+    in_servers = [seen.value.max_memory for seen in running.values()]
+    return max(0, *in_files, *in_servers) or _SUGGESTED_BYTES

@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Iterator,
     JetStream,
     Kind,
+    LogEvent,
     LogKind,
     Node,
     NodePath,
@@ -112,27 +113,27 @@ def store_failure(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _store_failures(cluster: Cluster, node: Node) -> dict[FatalReason, list[EvidenceEntry]]:
-    """Return the store errors in a server's health check and in its current log, grouped by their reason.
-
-    If the server is healthy again, only recent errors in the log count.
-    """
+    """Return the store errors in a server's health check and in its current log, grouped by their reason."""
     failures: dict[FatalReason, list[EvidenceEntry]] = {}
-    is_healthy = False
     if isinstance(node.health, Seen):
-        is_healthy = node.health.value.ok
         for problem in node.health.value.problems:
             reason = store_reason(problem)
             if reason is not None:
                 failures.setdefault(reason, []).append(EvidenceEntry(node.name, "HEALTHZ", "ok", problem))
+    for event in _current_store_errors(cluster, node):
+        reason = FatalReason(event.about)
+        failures.setdefault(reason, []).append(EvidenceEntry(node.name, event.where, "a usable store", event.text))
+    return failures
 
+
+def _current_store_errors(cluster: Cluster, node: Node) -> Iterator[LogEvent]:
+    """Yield the store errors in the log of a node's current run. If it is healthy again, only recent errors count."""
+    is_healthy = isinstance(node.health, Seen) and node.health.value.ok
     current_logs = (log for log in items_of(node.log) if not log.stopped)
     for event in events_of(current_logs, LogKind.STORE):
         is_recent = event.last_at is not None and cluster.observed_at - event.last_at < _RECENT_SECONDS
         if is_recent or not is_healthy:
-            entry = EvidenceEntry(node.name, event.where, "a usable store", event.text)
-            # the `about` of such an event is the reason
-            failures.setdefault(FatalReason(event.about), []).append(entry)
-    return failures
+            yield event
 
 
 def _store_failure_finding(node: Node, reason: FatalReason, errors: list[EvidenceEntry]) -> Finding:
@@ -173,23 +174,27 @@ def _unsupported_streams(cluster: Cluster, node: Node) -> dict[StreamKey, Eviden
         key = logged_stream(event.about)
         if key not in served:
             unsupported[key] = EvidenceEntry(node.name, event.where, "a stream that the server supports", event.text)
+    for key, evidence in _replicas_above_api_level(cluster, node):
+        if key not in served:
+            unsupported.setdefault(key, evidence)
+    return unsupported
 
+
+def _replicas_above_api_level(cluster: Cluster, node: Node) -> Iterator[tuple[StreamKey, EvidenceEntry]]:
+    """Yield the streams with a replica on ``node`` that need a higher JetStream API level than its server has."""
     if not isinstance(node.jetstream, Seen) or not isinstance(node.server_name, Seen):
-        return unsupported
+        return
     server_level = node.jetstream.value.api_level
     if not server_level:
-        return unsupported  # the server reports no API level
+        return  # the server reports no API level
     for stream in cluster.streams:
         state = stream.state
         if state is None or state.api_level <= server_level:
             continue
-        key = StreamKey(stream.account, stream.name)
-        # the stream needs a higher API level than this server has, which matters only if it should have a replica
-        is_assigned = any(replica.name == node.server_name.value for replica in state.replicas)
-        if is_assigned and key not in served and key not in unsupported:
+        if any(replica.name == node.server_name.value for replica in state.replicas):
             expected = f"API level {state.api_level}, which {stream.name} needs"
-            unsupported[key] = EvidenceEntry(node.name, "JSZ", expected, f"API level {server_level}")
-    return unsupported
+            evidence = EvidenceEntry(node.name, "JSZ", expected, f"API level {server_level}")
+            yield StreamKey(stream.account, stream.name), evidence
 
 
 def _too_old_finding(cluster: Cluster, node: Node, streams: dict[StreamKey, EvidenceEntry]) -> Finding:
@@ -255,15 +260,8 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         path = _shared_path(stores[node.name].value)
         # all but the owner of the store
         leaving_nodes = _nodes_that_must_leave(cluster, sharing_nodes, path)
-        running = [leaving.name for leaving in leaving_nodes if not leaving.is_down]
-        if running:
-            warning = f"Stop {listing(running)} now."
-        else:
-            warning = f"Do not start {listing(leaving.name for leaving in leaving_nodes)}."
-        moves = []
-        # a majority that starts with new, empty stores could outvote the node with the data
-        if len(leaving_nodes) < cluster.majority:
-            moves = [use_own_store(leaving, _other_store_dir(leaving)) for leaving in leaving_nodes]
+        warning = _warning_to_stop(leaving_nodes)
+        moves = _moves_to_own_stores(cluster, leaving_nodes)
         yield node_finding(
             title=f"{listing(names)} use the same store directory",
             detail=f"Their servers can overwrite each other's data in {path}. {warning}",
@@ -273,24 +271,46 @@ def store_shared(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
 
 
+def _warning_to_stop(nodes: list[Node]) -> str:
+    """Return the sentence that tells the operator to stop the ``nodes``, or not to start them if all are down."""
+    running = [node.name for node in nodes if not node.is_down]
+    if running:
+        return f"Stop {listing(running)} now."
+    return f"Do not start {listing(node.name for node in nodes)}."
+
+
+def _moves_to_own_stores(cluster: Cluster, nodes: list[Node]) -> list[Remedy]:
+    """Return the remedies that give each of the ``nodes`` a new, empty store; none if they are a majority.
+
+    A majority that starts with empty stores could outvote the node that has the data.
+    """
+    if len(nodes) >= cluster.majority:
+        return []
+    return [use_own_store(node, _other_store_dir(node)) for node in nodes]
+
+
 def _nodes_that_must_leave(cluster: Cluster, sharing: list[Node], path: str) -> list[Node]:
     """Return those of the nodes ``sharing`` the store at ``path`` that must leave it: all but its owner.
 
     The owner must stay, or another server would delete its streams. Nodes with a faulty systemd unit leave in any case.
-    Otherwise the first of three signs decides that is true of some nodes but not of all: the store is outside the
-    node's directory, the node reaches it through a link, or the node is down. Without any, the first node counts as the
-    owner.
+    If nothing shows which node is the owner, the first node counts as the owner.
     """
     with_wrong_unit = [node for node in sharing if unit_obstacle(cluster, node)]
-    if with_wrong_unit:
-        return with_wrong_unit
+    return with_wrong_unit or _unlikely_owners(sharing, path) or sharing[1:]
+
+
+def _unlikely_owners(sharing: list[Node], path: str) -> list[Node]:
+    """Return the nodes that probably do not own the store at ``path``, which they share; empty if nothing shows it.
+
+    Three signs are tried, the strongest first. A sign that is true of all nodes, or of none, does not tell them apart.
+    """
     outside_own_directory = [node for node in sharing if not path.startswith(f"{node.directory}/")]
     through_link = [node for node in sharing if node.store.get().path != path]
     stopped = [node for node in sharing if node.is_down]
     for suspects in (outside_own_directory, through_link, stopped):
         if 0 < len(suspects) < len(sharing):
             return suspects
-    return sharing[1:]
+    return []
 
 
 def _other_store_dir(node: Node) -> str:
@@ -340,21 +360,14 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `findmnt --target DIRECTORY` names the disk, and `nats server report jetstream` shows all streams.
     """
     stores = yield from require(cluster, lambda node: node.store)
-    # by node: the directory on which nothing is mounted, and the path of the store
-    places: dict[str, tuple[str, str]] = {}
-    for name, seen in stores.items():
-        store = seen.value
-        # `unmounted` is a directory of /etc/fstab around the store, with nothing mounted on it. A server that lost its
-        # disk while it ran has stored nothing on another one: DL008 reports it
-        if store.unmounted and not has_vanished_store(node_of(cluster, name)):
-            places[name] = (store.unmounted, store.path)
+    places = _stores_on_wrong_disk(cluster, stores)
     if not places:
         return
 
     names = sorted(places)
     mount_by_node = {name: stores[name].value.unmounted for name in names}
     mounts = dict.fromkeys(mount_by_node.values())
-    # if the stores of some running nodes were not read, that comes before any mount
+    # if the stores of some running nodes were not read, the operator must read them before mounting any disk
     read_other_stores = read_first(cluster, Kind.STORE, "which disks have the newest data")
     yield node_finding(
         title=f"{listing(names)} {verb(len(names), 'stores its', 'store their')} data on the wrong disk: "
@@ -369,6 +382,20 @@ def store_not_mounted(cluster: Cluster) -> Iterator[Finding | Gap]:
         # None keeps the default severity of the check
         severity=Severity.CRITICAL if len(names) >= cluster.majority else None,
     )
+
+
+def _stores_on_wrong_disk(cluster: Cluster, stores: dict[str, Seen[Store]]) -> dict[str, tuple[str, str]]:
+    """Return the empty mount point and the path of the store, for each node whose disk in /etc/fstab is not mounted.
+
+    A server that lost its disk while it was running is left out. It has not stored anything on another disk, and the
+    check for vanished stores (DL008) reports it.
+    """
+    places: dict[str, tuple[str, str]] = {}
+    for name, seen in stores.items():
+        store = seen.value
+        if store.unmounted and not has_vanished_store(node_of(cluster, name)):
+            places[name] = (store.unmounted, store.path)
+    return places
 
 
 @check(

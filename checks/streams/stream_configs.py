@@ -126,11 +126,17 @@ def _unreadable_files(cluster: Cluster, directories_by_node: _Directories) -> It
             if directory.is_broken:
                 yield _damaged_file_finding(cluster, node, f"{path}/meta.inf", directory)
                 continue
-            state = State.NOT_ASKED if directory.encrypted else State.UNREADABLE
-            reason = "meta.inf is encrypted; only the server can read it" if directory.encrypted else directory.flaw
+            state, reason = _why_config_is_unknown(directory)
             if reason is not None and reason not in reported_reasons:
                 reported_reasons.add(reason)
                 yield Gap(node, Missing(state, reason, path))
+
+
+def _why_config_is_unknown(directory: StreamDirectory) -> tuple[State, str | None]:
+    """Return the state and the reason for a meta.inf that was not read. The reason is ``None`` if none was recorded."""
+    if directory.encrypted:
+        return State.NOT_ASKED, "meta.inf is encrypted; only the server can read it"
+    return State.UNREADABLE, directory.flaw
 
 
 def _directories_of_suspect_streams(
@@ -155,9 +161,8 @@ def _streams_with_unequal_configs(directories_by_node: _Directories, streams: di
 
     This is the fast first pass over all streams. It ignores no settings.
     """
-    first_configs: dict[_Key, StreamConfig] = {
-        key: stream.state.config for key, stream in streams.items() if stream.state is not None and stream.by_leader
-    }
+    # the configuration to compare with. For a stream without a leader, the first file that is read provides it
+    first_configs = _configs_of_leaders(streams)
     # nodes whose stores have the same content share one object, which is compared only once
     distinct_stores = {id(seen.value): seen.value for seen in directories_by_node.values()}
     unequal = set()
@@ -172,6 +177,13 @@ def _streams_with_unequal_configs(directories_by_node: _Directories, streams: di
             if not is_equal and key in streams:
                 unequal.add(key)
     return unequal
+
+
+def _configs_of_leaders(streams: dict[_Key, Stream]) -> dict[_Key, StreamConfig]:
+    """Return the configuration of each stream that its leader has reported."""
+    return {
+        key: stream.state.config for key, stream in streams.items() if stream.state is not None and stream.by_leader
+    }
 
 
 def _damaged_file_finding(cluster: Cluster, node: str, path: str, directory: StreamDirectory) -> Finding:
@@ -219,6 +231,14 @@ def _reference_settings(stream: Stream, settings_by_node: dict[str, _Settings]) 
     """
     if stream.state is not None and stream.by_leader:
         return _Reference(_comparable_settings(stream.state.config), f"JSZ of {stream.state.leader}")
+    return _most_common_settings(settings_by_node)
+
+
+def _most_common_settings(settings_by_node: dict[str, _Settings]) -> _Reference:
+    """Return the settings that most nodes have in their meta.inf, and the name of one such file as their source.
+
+    If other settings are just as common, none are known to be right, and the source is empty.
+    """
     if not settings_by_node:
         return _Reference({}, "no node")
     all_settings = list(settings_by_node.values())
@@ -319,18 +339,27 @@ def replicas_too_high(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from route_gaps  # the cluster may have more nodes than the doctor knows
         return
 
+    too_high = _streams_with_too_many_replicas(cluster)
+    preflights = preflight_scaling(cluster, too_high)
+    for (stream, max_replicas), preflight in zip(too_high, preflights, strict=True):
+        yield _too_many_replicas_finding(cluster, stream, max_replicas, preflight)
+
+
+def _streams_with_too_many_replicas(cluster: Cluster) -> list[tuple[Stream, int]]:
+    """Return each stream that is configured with too many replicas, with the highest number that it should have.
+
+    For a stream in files, that is the usual number for a cluster of this size. A stream in memory may be on all nodes.
+    """
     wanted = replicas_wanted(cluster.size)
     too_high: list[tuple[Stream, int]] = []
     for stream in cluster.streams:
         max_replicas = wanted if stream.config.is_file else max(1, cluster.size)
-        # a server that runs alone does not load replicated streams, and may only have lost its cluster block: see DL007
+        # a server that runs alone does not load replicated streams. The real fault may be that its nats.config has lost
+        # the cluster block, which another check (DL007) reports
         is_unloaded_on_single_node = cluster.size == 1 and stream.state is None
         if stream.config.num_replicas > max_replicas and not is_unloaded_on_single_node:
             too_high.append((stream, max_replicas))
-
-    preflights = preflight_scaling(cluster, too_high)
-    for (stream, max_replicas), preflight in zip(too_high, preflights, strict=True):
-        yield _too_many_replicas_finding(cluster, stream, max_replicas, preflight)
+    return too_high
 
 
 def _too_many_replicas_finding(cluster: Cluster, stream: Stream, max_replicas: int, preflight: Verdict) -> Finding:

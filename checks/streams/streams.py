@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from itertools import chain
 from typing import NamedTuple
 
@@ -17,6 +18,7 @@ from symphony_doctor.api import (
     Iterable,
     Iterator,
     Kind,
+    Node,
     Prediction,
     Remedy,
     RequestEffect,
@@ -325,38 +327,57 @@ class _MissingFiles(NamedTuple):
 def _missing_directories(cluster: Cluster) -> Iterator[_MissingFiles]:
     """Yield each file-based stream whose directory is missing on a node that should have a replica.
 
-    Only a store that was read, or is known not to exist, can show that. A stream that is so new that a node may not
-    have created its directory yet does not count.
+    Only a node whose store was read can show that. A stream that is so new that a node may not have created its
+    directory yet does not count.
     """
     stores = {node.name: node.stream_directories for node in cluster.nodes}
-    read_nodes = {name for name, store in stores.items() if isinstance(store, Seen) or is_absent(store)}
-    # the doctor reads a pod as the pod's user, so files that another user owns (JS037) can be hidden rather than
-    # missing
-    read_nodes -= {node.name for node in cluster.nodes if denied_data(node) and isinstance(node.pod, Seen)}
-    # the accounts whose directories were not all listed on each node
+    read_nodes = {node.name for node in cluster.nodes if _can_show_missing_directory(node)}
+    # for each node, the accounts of which not all stream directories were listed
     unlisted_by_node = {name: unlisted_accounts(store) for name, store in stores.items()}
     has_meta_log = any(stream.assigned for stream in cluster.streams)
     prediction = Prediction(cluster)
 
     for stream in cluster.streams:
-        # `stream.directories` are the names of the nodes that have its directory
-        if read_nodes <= stream.directories or not stream.config.is_file:
+        nodes_with_directory = stream.directories
+        if read_nodes <= nodes_with_directory or not stream.config.is_file:
             continue  # the usual case: no directory can be missing
-        are_members_known = stream.by_leader or stream.assigned
-        # the meta group's log was read, and no server reports the stream
-        is_only_on_disk = has_meta_log and stream.state is None
-        if not are_members_known and (stream.config.num_replicas == 1 or is_only_on_disk):
-            continue  # nothing shows that another node should have it
+        if not _may_belong_on_other_nodes(stream, has_meta_log=has_meta_log):
+            continue
         listed_nodes = {name for name in read_nodes if stream.account not in unlisted_by_node[name]}
-        without_directory = _expected_nodes(cluster, prediction, stream, listed_nodes) - stream.directories
-        lacking_nodes = sorted(
-            name
-            for name in without_directory & listed_nodes
-            if not is_new(stream.state, read_at(cluster, stores[name]))
-        )
+        without_directory = _expected_nodes(cluster, prediction, stream, listed_nodes) - nodes_with_directory
+        lacking_nodes = _read_after_creation(cluster, stream, without_directory & listed_nodes)
         if lacking_nodes:
             unread_nodes = sorted(without_directory - listed_nodes)
             yield _MissingFiles(stream, tuple(lacking_nodes), tuple(unread_nodes))
+
+
+def _can_show_missing_directory(node: Node) -> bool:
+    """Tell whether the store of a node was read, or is known not to exist.
+
+    The doctor reads a pod as the pod's user. If another user owns some of the data there, a directory can be hidden
+    rather than missing, so such a pod does not count.
+    """
+    may_hide_files = denied_data(node) and isinstance(node.pod, Seen)
+    store = node.stream_directories
+    return not may_hide_files and (isinstance(store, Seen) or is_absent(store))
+
+
+def _may_belong_on_other_nodes(stream: Stream, *, has_meta_log: bool) -> bool:
+    """Tell whether a node that lacks the directory of a stream could be one of its members.
+
+    That is possible if the leader or the meta group names the members, or else if the stream has several replicas. The
+    exception is a stream that only exists on disk: no server reports it, and the meta group's log does not list it.
+    """
+    if stream.by_leader or stream.assigned:
+        return True
+    is_only_on_disk = has_meta_log and stream.state is None
+    return stream.config.num_replicas != 1 and not is_only_on_disk
+
+
+def _read_after_creation(cluster: Cluster, stream: Stream, names: set[str]) -> list[str]:
+    """Return those of the nodes ``names`` whose store was read late enough to contain the directory of a new stream."""
+    read_times = {name: read_at(cluster, node_of(cluster, name).stream_directories) for name in names}
+    return sorted(name for name, time in read_times.items() if not is_new(stream.state, time))
 
 
 def _missing_files_finding(cluster: Cluster, missing: _MissingFiles, remedies: tuple[Remedy, ...]) -> Finding:
@@ -397,9 +418,8 @@ def _missing_files_remedies(
 ) -> tuple[Remedy, ...]:
     """Return the remedies for a stream whose directory is missing on some nodes, the lacking nodes.
 
-    If the state of a lacking node's server is unknown, and another node may have the files, the remedies are a safe
-    first step and the automatic repairs only. If all lacking nodes are down, the operator is to check again later.
-    Otherwise they are the usual repairs.
+    Usually these are the repairs that bring the files back. But a restart by hand is not advised before it is known
+    which copies are complete. And if all lacking nodes are down, the operator is asked to check again later.
 
     ``led_count`` is the number of streams that the lacking nodes lead without their files. ``rebuild_node`` is the
     remedy that repairs all streams at once, if there is one.
@@ -407,22 +427,25 @@ def _missing_files_remedies(
     stream, lacking, unread = missing  # unread: further nodes that should have it, whose store was not read
     repairs = _directory_repairs(cluster, missing, led_count)
     lacking_nodes = [node_of(cluster, name) for name in lacking]
-    is_state_known = all(isinstance(node.jetstream, Seen) or node.is_down for node in lacking_nodes)
-    may_have_other_copy = stream.directories or unread
-    if not is_state_known and may_have_other_copy:
-        # a restart by hand is not advised before it is known which copies are complete
-        if rebuild_node:
-            first_step = rebuild_node
-        elif unread:
-            first_step = _read_stores(cluster, lacking, unread)
-        else:
-            first_step = _ask_servers(lacking)
+    may_have_other_copy = bool(stream.directories or unread)
+    if may_have_other_copy and not _are_server_states_known(lacking_nodes):
+        first_step = rebuild_node or _find_complete_copies(cluster, lacking, unread)
         # a repair with an action is one that `fix` applies; it is offered only if a leader reports the stream
         automatic_repairs = [repair for repair in repairs if repair.action and stream.by_leader]
         return (first_step, *automatic_repairs)
     if stream.directories and all(node.is_down for node in lacking_nodes):
         return (Remedy(f"Check again when {listing(lacking)} {verb(len(lacking), 'is', 'are')} up", ()),)
     return repairs
+
+
+def _are_server_states_known(nodes: list[Node]) -> bool:
+    """Tell whether each of the nodes has either reported its JetStream state, or is known to be down."""
+    return all(isinstance(node.jetstream, Seen) or node.is_down for node in nodes)
+
+
+def _find_complete_copies(cluster: Cluster, lacking: tuple[str, ...], unread: tuple[str, ...]) -> Remedy:
+    """Return the remedy that reads the ``unread`` stores, or else asks the servers of the ``lacking`` nodes."""
+    return _read_stores(cluster, lacking, unread) if unread else _ask_servers(lacking)
 
 
 def _rebuild_only_affected_node(cluster: Cluster, all_missing: tuple[_MissingFiles, ...]) -> Remedy | None:
@@ -462,48 +485,76 @@ def _count_led_without_files(cluster: Cluster) -> Counter[str]:
         leader = nodes_by_server.get(stream.state.leader)
         if leader is None or leader.name in stream.directories:
             continue
-        store = leader.stream_directories
-        # a directory counts as missing only if all directories of the account were listed,
-        # and if the stream is not so new that the server may still create it
-        is_account_listed = isinstance(store, Seen) and stream.account not in unlisted_accounts(store)
-        if is_account_listed and not is_new(stream.state, read_at(cluster, store)):
+        if _should_have_been_listed(cluster, stream, leader):
             counts[leader.name] += 1
     return counts
+
+
+def _should_have_been_listed(cluster: Cluster, stream: Stream, node: Node) -> bool:
+    """Tell whether the doctor would have seen the directory of a stream on ``node``, if nothing were wrong.
+
+    All directories of the account must have been listed there, and the stream must not be so new that the server may
+    still be creating its directory.
+    """
+    store = node.stream_directories
+    is_account_listed = isinstance(store, Seen) and stream.account not in unlisted_accounts(store)
+    return is_account_listed and not is_new(stream.state, read_at(cluster, store))
 
 
 def _directory_repairs(cluster: Cluster, missing: _MissingFiles, led_count: int) -> tuple[Remedy, ...]:
     """Return the remedies that bring a stream's files back to the nodes that lack them. There are three cases.
 
     An interest or work queue stream is refilled from a node with all files. If a lacking node may be the leader, the
-    leadership must move first. Otherwise the lacking nodes are followers, and a restart copies the stream from its
-    leader. ``led_count`` is the number of streams that the lacking nodes lead without files.
+    leadership must move first. Otherwise the lacking nodes are followers, which copy the stream from its leader.
+    ``led_count`` is the number of streams that the lacking nodes lead without files.
     """
-    stream, lacking, unread = missing  # unread: further nodes that should have it, whose store was not read
+    stream, lacking, unread = missing  # unread: further nodes that should have the stream, whose store was not read
     leader = None
     if stream.state is not None and stream.by_leader:
         leader = by_server_name(cluster).get(stream.state.leader)
-    # the members that have the directory
-    intact = sorted(stream.directories.intersection(members_of(cluster, stream)))
 
-    # after a restart, a replica of an interest or work queue stream can be current with a part of the messages
-    if leader is not None and intact and retention.removes_acknowledged(stream.config):
-        # `listed_by` are the nodes whose servers report the stream
-        do_all_serve_it = stream.listed_by >= {*lacking, *intact}
-        if do_all_serve_it:
-            # the node to make the leader first; None if the present leader has the files
-            source = None if leader.name in intact else node_of(cluster, intact[0])
-            return (_in_place_of_restart(refill(cluster, stream, source), lacking),)
-
-    # without a known leader, assume so only if no node is known to have the files
-    may_lacking_node_lead = leader.name in lacking if leader is not None else not stream.directories
-    if may_lacking_node_lead:
-        may_unread_store_have_last_copy = unread and not stream.directories
+    if leader is not None and (refill_remedy := _refill_instead_of_restart(cluster, stream, leader, lacking)):
+        return (refill_remedy,)
+    if _may_lead(lacking, stream, leader):
+        may_unread_store_have_last_copy = bool(unread) and not stream.directories
         if may_unread_store_have_last_copy:
             return (_read_stores(cluster, lacking, unread),)
         return (_move_leader_to_intact_copy(cluster, stream, lacking, led_count),)
+    return _follower_repairs(cluster, stream, lacking)
 
+
+def _refill_instead_of_restart(
+    cluster: Cluster, stream: Stream, leader: Node, lacking: tuple[str, ...]
+) -> Remedy | None:
+    """Return the remedy that refills the ``lacking`` replicas of an interest or work queue stream; else ``None``.
+
+    A restart is not enough for such a stream: the replica can then count as current with only a part of the messages.
+    A refill needs a member that has the files, and the servers of all nodes involved must report the stream.
+    """
+    intact = sorted(stream.directories.intersection(members_of(cluster, stream)))
+    if not intact or not retention.removes_acknowledged(stream.config):
+        return None
+    do_all_report_stream = stream.listed_by >= {*lacking, *intact}
+    if not do_all_report_stream:
+        return None
+    # if the present leader lacks the files, a node that has them must become the leader first
+    new_leader = None if leader.name in intact else node_of(cluster, intact[0])
+    return _in_place_of_restart(refill(cluster, stream, new_leader), lacking)
+
+
+def _may_lead(lacking: tuple[str, ...], stream: Stream, leader: Node | None) -> bool:
+    """Tell whether one of the ``lacking`` nodes may be the leader of a stream.
+
+    If the leader is unknown, assume so only if no node is known to have the files.
+    """
+    return leader.name in lacking if leader is not None else not stream.directories
+
+
+def _follower_repairs(cluster: Cluster, stream: Stream, lacking: tuple[str, ...]) -> tuple[Remedy, ...]:
+    """Return the remedies that make the ``lacking`` followers copy a stream from its leader, the best one first."""
     restart_lacking = restart(lacking, "it then copies the stream from its leader")
-    if stream.listed_by & set(lacking):
+    is_still_running_there = bool(stream.listed_by & set(lacking))
+    if is_still_running_there:
         # a running server that lost the files cannot write a reapplied configuration until it is restarted
         return (restart_lacking,)
     # the first choice needs no restart: it reapplies the configuration, so that the servers create the replica
@@ -589,15 +640,11 @@ def _expected_nodes(cluster: Cluster, prediction: Prediction, stream: Stream, li
     members = set(members_of(cluster, stream) or stream.assigned)
     if members:
         return members
-
-    # no server reports the stream, so use the peers that the meta group's files assign to it
     if stream.state is None:
+        # no server reports the stream, so use the peers that the meta group's files assign to it
         assignment = (prediction.assignments or {}).get(_key(stream))
         if assignment:
-            # a node that is known only by its address may be any peer, so only nodes with a name are ruled out
-            named_nodes = [node.name for node in cluster.nodes if isinstance(node.server_name, Seen)]
-            non_members = {name for name in named_nodes if prediction.peer(name) not in assignment.peers}
-            return set(prediction.node_names) - non_members
+            return _nodes_that_may_be_peers(cluster, prediction, assignment.peers)
 
     belongs_on_all_nodes = stream.config.num_replicas >= cluster.size
     # if all stores together have too few directories, any node may be the member that lacks one
@@ -605,3 +652,10 @@ def _expected_nodes(cluster: Cluster, prediction: Prediction, stream: Stream, li
     if belongs_on_all_nodes or has_too_few:
         return {node.name for node in cluster.nodes}
     return set()
+
+
+def _nodes_that_may_be_peers(cluster: Cluster, prediction: Prediction, peers: Collection[str]) -> set[str]:
+    """Return the nodes that may be among the Raft ``peers``. A node whose server name is unknown may be any peer."""
+    named_nodes = [node.name for node in cluster.nodes if isinstance(node.server_name, Seen)]
+    non_members = {name for name in named_nodes if prediction.peer(name) not in peers}
+    return set(prediction.node_names) - non_members
