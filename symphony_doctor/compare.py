@@ -49,14 +49,25 @@ def differences(
         tables[node] = {setting.path: setting for setting in node_settings if not ignore(setting.path)}
     unknown = unknown or {}
     for path in sorted(_differing_paths(tables.values())):
-        values_by_node = {}
-        for node, table in tables.items():
-            is_unknown = any(setting.concerns(path) for setting in unknown.get(node, ()))
-            if not is_unknown:
-                values_by_node[node] = (table[path].shown, table[path].where) if path in table else (UNSET, "")
+        values_by_node = _known_values(path, tables, unknown)
         distinct_values = {shown for shown, _where in values_by_node.values()}
         if len(distinct_values) > 1:
             yield _difference(path, values_by_node)
+
+
+def _known_values(
+    path: tuple[str, ...], tables: Mapping[str, _SettingsByPath], unknown: Mapping[str, tuple[UnknownSetting, ...]]
+) -> dict[str, tuple[str, str]]:
+    """Return by node the displayed value of the setting at ``path``, and the place where it is written.
+
+    A node that does not set it has the value ``UNSET``. A node whose value is ``unknown`` is left out.
+    """
+    values_by_node = {}
+    for node, table in tables.items():
+        is_unknown = any(setting.concerns(path) for setting in unknown.get(node, ()))
+        if not is_unknown:
+            values_by_node[node] = (table[path].shown, table[path].where) if path in table else (UNSET, "")
+    return values_by_node
 
 
 def _differing_paths(tables: Iterable[_SettingsByPath]) -> set[tuple[str, ...]]:

@@ -74,8 +74,9 @@ def self_route_candidates(
 ) -> dict[str, tuple[str, ...]]:
     """Return the unresolved addresses that may be a node's route to itself, each with that node.
 
-    Only that node may list the address, and its resolved routes must lead to all other nodes but not to itself.
-    Otherwise the address is more likely that of another node. ``targets`` has the node of each resolved address.
+    For example, node1 has routes to node2, to node3 and to an unknown address that no other node lists. That address
+    is probably node1 itself, if it fits node1's route port (its listener). ``targets`` has the node of each resolved
+    address.
     """
     candidates: dict[str, tuple[str, ...]] = {}
     for address in unresolved:
@@ -83,12 +84,17 @@ def self_route_candidates(
         for listener in listeners:
             if listing_nodes != [listener.node]:
                 continue
-            reached = _reached_nodes(routes_by_node[listener.node], targets)
-            others = routes_by_node.keys() - {listener.node}
-            reaches_all_others = bool(others) and others <= reached
-            if reaches_all_others and listener.node not in reached and _may_belong_to(address, listener, probes):
+            lacks_only_itself = _reaches_all_but_itself(listener.node, routes_by_node, targets)
+            if lacks_only_itself and _may_belong_to(address, listener, probes):
                 candidates[address] = (listener.node,)
     return candidates
+
+
+def _reaches_all_but_itself(node: str, routes_by_node: RoutesByNode, targets: Mapping[str, str]) -> bool:
+    """Tell whether the resolved routes of a node lead to all other nodes, but not to the node itself."""
+    reached = _reached_nodes(routes_by_node[node], targets)
+    others = routes_by_node.keys() - {node}
+    return bool(others) and others <= reached and node not in reached
 
 
 def _candidates_in_shared_lists(
@@ -100,32 +106,47 @@ def _candidates_in_shared_lists(
 ) -> dict[str, tuple[str, ...]]:
     """Return the candidate nodes for unresolved addresses in a list of routes that several nodes have in common.
 
-    Such a list was copied between the nodes, so it has one address for each of them. The candidates are those of the
-    nodes that no resolved address of the list leads to.
+    Such a list was copied between the nodes, so it has one address for each of them. If three nodes share the list
+    (a, b, c), and a and b are known to lead to node1 and node2, then c probably leads to node3.
 
     An address is unresolved if it is not known which node it leads to; ``targets`` has the node of the others. A
     listener is the route port of a node, and ``probes`` are the doctor's own connections to the addresses.
     """
-    route_lists = list(routes_by_node.values())
-    shared_lists = {routes for routes in route_lists if routes and route_lists.count(routes) > 1}
     candidates: dict[str, tuple[str, ...]] = {}
-    for routes in shared_lists:
-        reached = _reached_nodes(routes, targets)
-        sharing = [listener for listener in listeners if routes_by_node.get(listener.node) == routes]
-        unreached = [listener for listener in sharing if listener.node not in reached]
-        unreached_nodes = {listener.node for listener in unreached}
+    for routes in _shared_route_lists(routes_by_node):
+        unreached = _unreached_listeners(routes, targets, routes_by_node, listeners)
         for address in unresolved:
             if address not in routes:
                 continue
             names = sorted(listener.node for listener in unreached if _may_belong_to(address, listener, probes))
-            if not names:
-                continue  # the port or the probe of this address rules out all these nodes
-            # each unreached node accounts for one address. If that many addresses already have only these nodes as
-            # candidates, a further one belongs to a node that was not examined
-            assigned = [alias for alias, nodes in candidates.items() if unreached_nodes.issuperset(nodes)]
-            if len(assigned) < len(unreached):
+            if names and _has_node_without_address(unreached, candidates):
                 candidates[address] = tuple(names)
     return candidates
+
+
+def _shared_route_lists(routes_by_node: RoutesByNode) -> set[frozenset[str]]:
+    """Return the lists of routes that are the same on two or more nodes, and are not empty."""
+    route_lists = list(routes_by_node.values())
+    return {routes for routes in route_lists if routes and route_lists.count(routes) > 1}
+
+
+def _unreached_listeners(
+    routes: frozenset[str], targets: Mapping[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
+) -> list[Listener]:
+    """Return the route ports of the nodes that have these ``routes``, but to which none of them is known to lead."""
+    reached = _reached_nodes(routes, targets)
+    sharing = [listener for listener in listeners if routes_by_node.get(listener.node) == routes]
+    return [listener for listener in sharing if listener.node not in reached]
+
+
+def _has_node_without_address(listeners: list[Listener], candidates: Mapping[str, tuple[str, ...]]) -> bool:
+    """Tell whether the nodes of ``listeners`` can account for one more address, since each node has only one.
+
+    If two addresses in ``candidates`` must already belong to two nodes, a third address belongs to some other node.
+    """
+    names = {listener.node for listener in listeners}
+    taken_addresses = [address for address, nodes in candidates.items() if names.issuperset(nodes)]
+    return len(taken_addresses) < len(listeners)
 
 
 def _reached_nodes(addresses: Iterable[str], targets: Mapping[str, str]) -> set[str]:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from symphony_doctor.assemble.missing_reasons import as_unknown
 from symphony_doctor.model.certificate import Certificate, Port, PortCertificate
 from symphony_doctor.model.cluster import Node
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen, State
 from symphony_doctor.model.lookup import items_of
 from symphony_doctor.model.server import RouteGreeting
@@ -33,6 +34,11 @@ def route_tls(node: Node, route_probes: Iterable[Evidence[RouteGreeting]]) -> Ev
         # nothing is known, so return the more useful reason. An absent file does not show that TLS is off
         was_only_server_asked = node.server.state is not State.NOT_ASKED and config.state is State.NOT_ASKED
         return node.server if was_only_server_asked else as_unknown(config)
+    return _route_tls_in_file(config)
+
+
+def _route_tls_in_file(config: Seen[NatsConfig]) -> Evidence[bool]:
+    """Return whether a nats.config turns on TLS for routes, or the reason why the file does not show it."""
     block = config.value.cluster
     if block is None:
         # `lacking` returns a reason if these settings could not be resolved, and None if they are known
@@ -52,14 +58,7 @@ def certificates(
     """
     route_entries = (PortCertificate(Port.ROUTE, address, certificate) for address, certificate in shown)
     entries = [*items_of(node.certificates), *route_entries]
-    greeting = node.greeting
-    # True or False, or None where it is unknown. A route port that is known not to exist counts as False
-    has_tls_by_port = {
-        Port.CLIENT: greeting.value.tls_required if isinstance(greeting, Seen) else _has_tls(node, Port.CLIENT),
-        Port.ROUTE: tls_of_routes.value if isinstance(tls_of_routes, Seen) else _unless_absent(tls_of_routes),
-        Port.WEBSOCKET: _has_tls(node, Port.WEBSOCKET),
-        Port.UI: None,
-    }
+    has_tls_by_port = _tls_by_port(node, tls_of_routes)
     if not entries and all(has_tls is None for has_tls in has_tls_by_port.values()):
         return _why_nothing_is_known(node)
     merged: list[PortCertificate] = []
@@ -67,6 +66,20 @@ def certificates(
         entries_of_port = [entry for entry in entries if entry.port is port]
         merged += _certificates_of_port(node, port, entries_of_port, has_tls=has_tls)
     return Seen(tuple(merged), "")
+
+
+def _tls_by_port(node: Node, tls_of_routes: Evidence[bool]) -> dict[Port, bool | None]:
+    """Return for each port of a node whether it uses TLS, or ``None`` if that is unknown.
+
+    A route port that is known not to exist counts as a port without TLS.
+    """
+    greeting = node.greeting
+    return {
+        Port.CLIENT: greeting.value.tls_required if isinstance(greeting, Seen) else _has_tls(node, Port.CLIENT),
+        Port.ROUTE: tls_of_routes.value if isinstance(tls_of_routes, Seen) else _unless_absent(tls_of_routes),
+        Port.WEBSOCKET: _has_tls(node, Port.WEBSOCKET),
+        Port.UI: None,
+    }
 
 
 def _certificates_of_port(
@@ -79,13 +92,29 @@ def _certificates_of_port(
     """
     if read_entries := _distinct_certificates(entries):
         return read_entries
+    if reported := _certificate_in_varz(node, port):
+        return [reported]
+    if has_tls is False:  # None means that it is unknown whether the port has TLS
+        return []
+    return _why_certificate_is_unknown(port, entries)
+
+
+def _certificate_in_varz(node: Node, port: Port) -> PortCertificate | None:
+    """Return what a server reports about the certificate of a port, which is only its expiry; else ``None``."""
     listener = node.server.value.listener(port) if isinstance(node.server, Seen) else None
-    if listener is not None and listener.not_after is not None:
-        reported = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
-        return [PortCertificate(port, "VARZ", Seen(reported, "VARZ"))]
+    if listener is None or listener.not_after is None:
+        return None
+    reported = Certificate(subject="", issuer="", names=None, not_before=None, not_after=listener.not_after)
+    return PortCertificate(port, "VARZ", Seen(reported, "VARZ"))
+
+
+def _why_certificate_is_unknown(port: Port, entries: list[PortCertificate]) -> list[PortCertificate]:
+    """Return the one entry that best explains why no attempt in ``entries`` has read the certificate of a port.
+
+    The list is empty if an attempt has shown that the port has no certificate.
+    """
     failures = [(entry, entry.certificate) for entry in entries if isinstance(entry.certificate, Missing)]
-    # None means that it is unknown; an absence means that a read has shown that there is no certificate
-    if has_tls is False or any(reason.is_absence for _, reason in failures):
+    if any(reason.is_absence for _, reason in failures):
         return []
     if not entries:
         return [PortCertificate(port, "", Missing.of(Reason.UNKNOWN, detail=f"the certificate of the {port} port"))]

@@ -157,27 +157,33 @@ class _EndpointIndex:
     def _do_ports_point_to(self, service: Service, servers: list[PoolServer]) -> bool:
         """Tell whether the ports alone show that the ``servers`` of a load balancer's pool are the nodes' ``service``.
 
-        They do if at least two nodes are each the only one with such a port. If nodes share their port numbers, every
-        server must have a port of the service, and there must be as many servers as nodes. For the WebSocket and client
-        ports, but not for the UI, two servers are enough.
+        If the nodes use different ports, such as 8081 and 8082, it is enough that two servers each fit exactly one
+        node. If the nodes use the same port, every server must have that port, and the number of servers must be
+        plausible.
         """
-        nodes_by_address = {}
-        for server in servers:
-            nodes_with_port = [node.node for node in self._nodes if node.serves(service, server.port)]
-            nodes_by_address[server.host, server.port] = nodes_with_port
+        nodes_by_address = {(server.host, server.port): self._nodes_with_port(service, server) for server in servers}
         singled_out_nodes = {names[0] for names in nodes_by_address.values() if len(names) == 1}
         if len(singled_out_nodes) >= _MIN_MATCHING_SERVERS:
             return True
         do_all_ports_match = bool(nodes_by_address) and all(nodes_by_address.values())
-        is_one_for_each_node = len(nodes_by_address) == sum(service in node.ports for node in self._nodes)
-        are_several_of_nats = service is not Service.UI and len(nodes_by_address) >= _MIN_MATCHING_SERVERS
-        return do_all_ports_match and (is_one_for_each_node or are_several_of_nats)
+        return do_all_ports_match and self._is_plausible_pool_size(service, len(nodes_by_address))
+
+    def _nodes_with_port(self, service: Service, server: PoolServer) -> list[str]:
+        """Return the names of the nodes that offer ``service`` on the port of ``server``, whatever their host is."""
+        return [node.node for node in self._nodes if node.serves(service, server.port)]
+
+    def _is_plausible_pool_size(self, service: Service, server_count: int) -> bool:
+        """Tell whether a pool has one server for each node. For the WebSocket and client ports, two are enough."""
+        if server_count == sum(service in node.ports for node in self._nodes):
+            return True
+        return service is not Service.UI and server_count >= _MIN_MATCHING_SERVERS
 
     def servers(self, pool: Pool, service: Service) -> tuple[PoolServer, ...]:
-        """Return the servers of a pool of that service, each with the nodes that it may be.
+        """Return the servers of a load balancer's pool for ``service``, each with the nodes that it may be.
 
-        A server with a known host is a node of that host with the right port. Any other server may be each node with
-        the right port that no server is known to be.
+        If the host of a server is known, the server is a node on that host with the right port. If its host is
+        unknown, it
+        may be any node with the right port, except the nodes that other servers of the pool are known to be.
         """
         nodes_by_known_address: dict[str, tuple[str, ...]] = {}
         for server in pool.servers:

@@ -79,17 +79,22 @@ def _logs_by_node(nodes: tuple[Node, ...], given: GivenLog) -> dict[str, Evidenc
             raise UsageError(f"--log: {given.logs.why}. Use --log NAME=FILE, where NAME is one of {names}")
         return {default_node.name: replace(given.logs, where=f"--log {given.path}")}
     logs = given.logs.value
-    log_by_node: dict[str, Log] = {}
-    if given.given_name is None:
-        for log in logs:
-            named_nodes = [node for node in nodes if _names_node(log, node)]
-            if len(named_nodes) == 1:
-                log_by_node.setdefault(named_nodes[0].name, log)
+    log_by_node = _match_logs_by_content(logs, nodes) if given.given_name is None else {}
     if not log_by_node:
         if default_node is None:
             raise UsageError(f"--log: {_why_unplaced(nodes, given.path, logs)}")
         log_by_node[default_node.name] = _service_log_of_node(logs, default_node, given.path)
     return {name: Seen((log,), given.path, read_at=given.logs.read_at) for name, log in log_by_node.items()}
+
+
+def _match_logs_by_content(logs: tuple[Log, ...], nodes: tuple[Node, ...]) -> dict[str, Log]:
+    """Return for each node the first log whose content identifies that node, and no other node."""
+    log_by_node: dict[str, Log] = {}
+    for log in logs:
+        named_nodes = [node for node in nodes if _names_node(log, node)]
+        if len(named_nodes) == 1:
+            log_by_node.setdefault(named_nodes[0].name, log)
+    return log_by_node
 
 
 def _default_node(nodes: tuple[Node, ...], given: GivenLog) -> Node | None:
@@ -126,21 +131,36 @@ def _why_unplaced(nodes: tuple[Node, ...], path: str, logs: tuple[Log, ...]) -> 
 def _service_log_of_node(logs: tuple[Log, ...], node: Node, path: str) -> Log:
     """Choose the node's log among those of the services that the file at ``path`` mixes.
 
-    The first test that leaves exactly one log decides. Raise ``UsageError`` if none does and the choice matters.
+    Raise ``UsageError`` if no log stands out, unless the choice does not matter because all are useless.
     """
-    naming_node = [log for log in logs if _names_node(log, node)]
-    of_symphony = [log for log in logs if "symphony" in log.service.lower()]
-    of_nats_server = [log for log in logs if log.server_name or log.started_at is not None or log.quorum_at is not None]
-    with_events = [log for log in logs if log.events]
-    for candidates in (list(logs), naming_node, of_symphony, of_nats_server, with_events):
+    for candidates in _candidate_logs(logs, node):
         if len(candidates) == 1:
             return candidates[0]
-    if not any(log.events or log.quorum_at or log.started_at for log in logs):
-        return logs[0]  # none of them contains anything of use
+    if not any(map(_has_useful_lines, logs)):
+        return logs[0]
     services = ", ".join(log.service or "lines without a service" for log in logs)
     raise UsageError(
         f"--log: {path} contains several services ({services}), and it is unknown which one is {node.name}"
     )
+
+
+def _candidate_logs(logs: tuple[Log, ...], node: Node) -> list[list[Log]]:
+    """Return all logs, and then the logs that each sign points to as the node's, the most reliable sign first."""
+    naming_node = [log for log in logs if _names_node(log, node)]
+    of_symphony = [log for log in logs if "symphony" in log.service.lower()]
+    of_nats_server = list(filter(_is_of_nats_server, logs))
+    with_events = [log for log in logs if log.events]
+    return [list(logs), naming_node, of_symphony, of_nats_server, with_events]
+
+
+def _is_of_nats_server(log: Log) -> bool:
+    """Tell whether a log contains a server's name, its start, or a line about its quorum."""
+    return bool(log.server_name) or log.started_at is not None or log.quorum_at is not None
+
+
+def _has_useful_lines(log: Log) -> bool:
+    """Tell whether a log contains an event, a start, or a line about the quorum."""
+    return bool(log.events or log.quorum_at or log.started_at)
 
 
 def _names_of_node(node: Node) -> set[str]:

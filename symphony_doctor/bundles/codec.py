@@ -273,7 +273,7 @@ def _union_codec(member_types: tuple[object, ...]) -> Codec:
     struct_codecs = {_class_of(member): codec(member) for member in member_types if _is_struct(member)}
     other_codecs = [codec(member) for member in member_types if member is not types.NoneType and not _is_struct(member)]
     if len(struct_codecs) > 1 and not other_codecs:
-        inner = _tagged_codec(struct_codecs)
+        inner = _tagged_codec(struct_codecs)  # it writes the name of the class with each value
     elif len(struct_codecs) + len(other_codecs) == 1:
         [inner] = [*struct_codecs.values(), *other_codecs]
     else:

@@ -143,6 +143,17 @@ def _stream_lines(directories: tuple[StreamDirectory, ...]) -> Iterator[str]:
         yield "defaults for all streams:"
         yield from (f"  {path} = {_with_name_placeholder(value)}" for path, value in sorted(defaults.items()))
 
+    yield from _lines_by_account(directories, deviations_by_id)
+
+
+def _lines_by_account(
+    directories: tuple[StreamDirectory, ...], deviations_by_id: dict[int, tuple[str, ...]]
+) -> Iterator[str]:
+    """Yield the name of each account, followed by an indented line for each of its streams.
+
+    Below a stream come the lines with its unusual settings. ``deviations_by_id`` has them by the ``id()`` of the
+    stream's tuple of settings.
+    """
     current_account = None
     for directory in sorted(directories, key=lambda directory: (directory.account, directory.name)):
         if directory.account != current_account:

@@ -60,22 +60,31 @@ def add_discovered(
     for option, search in _searches(local=local, docker=docker, kubernetes=kubernetes, offline=offline):
         if not search.found:
             _fail_without_nodes(option, search, namespace=kubernetes or "")
-        identities_in_search: set[str] = set()
-        added: list[FoundNode] = []
-        for result in search.found:
-            node = result.node
-            if node.identity in identities_in_search:
-                print_notice(f"{option}: several services use {node.place}, which is read once")
-            identities_in_search.add(node.identity)
-            is_new = all(node.identity != other.identity for other in nodes)
-            if is_new:
-                added.append(result)
-                nodes.append(_distinct_name(node, nodes))
+        added = _add_new_nodes(nodes, search.found, option)
         # no peers were tried through SSH here, so there are none to print
         print_found(added, UnaskedPeers(), prefix=f"{option}:")
         for line in search.notices:
             print_notice(f"{option}: {line}")
     return tuple(nodes)
+
+
+def _add_new_nodes(nodes: list[NodeDirectory], results: Iterable[FoundNode], option: str) -> list[FoundNode]:
+    """Append to ``nodes`` each result of a search whose directory is not in the list yet, and return those results.
+
+    Print a notice if the search for ``option`` has found the same directory more than once.
+    """
+    identities_in_search: set[str] = set()
+    added: list[FoundNode] = []
+    for result in results:
+        node = result.node
+        if node.identity in identities_in_search:
+            print_notice(f"{option}: several services use {node.place}, which is read once")
+        identities_in_search.add(node.identity)
+        is_new = all(node.identity != other.identity for other in nodes)
+        if is_new:
+            added.append(result)
+            nodes.append(_distinct_name(node, nodes))
+    return added
 
 
 def _fail_without_nodes(option: str, search: Search, namespace: str) -> NoReturn:
@@ -249,17 +258,28 @@ def _find_peers_with_retries(
             continue
         if slow_reads is None:
             return peers
-        # a host that timed out is in the result too: as a node with a failure, whose directory is only a guess
-        searched_nodes = chain(peers.nodes, *peers.located.values())
-        failures = {node.place: node.failure for node in searched_nodes if node.failure}
-        has_timed_out_without_hosts = not peers.nodes and not peers.empty and time.monotonic() - began >= timeout
-        if has_timed_out_without_hosts:
-            # the routes are in the files of the given nodes, so those were too slow
-            with_directory = (node for node in given_nodes if not node.is_only_host)
-            failures |= {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in with_directory}
+        failures = _failures_by_place(peers, given_nodes, has_used_up_time=time.monotonic() - began >= timeout)
         timeout = _longer_timeout(failures, slow_reads, seconds)
         if not timeout:
             return peers  # no place has timed out, or none gets more time
+
+
+def _failures_by_place(
+    peers: Peers, given_nodes: tuple[NodeDirectory, ...], *, has_used_up_time: bool
+) -> dict[str, Missing]:
+    """Return the places that a search for peers could not read, each with the reason.
+
+    The search takes the hosts from the routes in the files of the ``given_nodes``. So if it has used up its time
+    without trying any host, it is those nodes that have timed out.
+    """
+    # a host that timed out is in the result too: as a node with a failure, whose directory is only a guess
+    searched_nodes = chain(peers.nodes, *peers.located.values())
+    failures = {node.place: node.failure for node in searched_nodes if node.failure}
+    has_tried_a_host = bool(peers.nodes or peers.empty)
+    if has_used_up_time and not has_tried_a_host:
+        with_directory = (node for node in given_nodes if not node.is_only_host)
+        failures |= {node.place: Missing.of(Reason.READ_TIMED_OUT, node.place) for node in with_directory}
+    return failures
 
 
 def located(given_nodes: tuple[NodeDirectory, ...], *, seconds: float) -> tuple[NodeDirectory, ...]:

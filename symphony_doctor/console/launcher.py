@@ -82,14 +82,19 @@ def _shortest_command(
     candidate_names = (Path(file).name,) if is_python_module else (PROGRAM, Path(file).name)
     for name in candidate_names:
         match = shutil.which(name, path=absolute_path)
-        if match is None:
-            continue
-        # links are resolved except for Python: that of a virtual environment is a link to another one, which lacks its
-        # packages
-        is_same_program = match == file if is_python_module else Path(match).resolve() == Path(file).resolve()
-        if is_same_program:
+        if match is not None and _is_same_program(match, file, is_python=is_python_module):
             return (name, *arguments)
     return program
+
+
+def _is_same_program(first_path: str, second_path: str, *, is_python: bool) -> bool:
+    """Tell whether two paths start the same program. Symbolic links are followed, except for Python.
+
+    The Python of a virtual environment is a link to another Python, which does not have the environment's packages.
+    """
+    if is_python:
+        return first_path == second_path
+    return Path(first_path).resolve() == Path(second_path).resolve()
 
 
 def _python_variables(environment: Mapping[str, str], *, by_sudo: bool) -> tuple[str, ...]:

@@ -58,9 +58,7 @@ async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], Nod
     if a file cannot be derived, if the node would lose TLS, or if nothing would change.
     """
     node = reader_of(step.node or "")
-    if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
-        # the store has been moved since the log named it; an empty store means that it is unknown
-        step = replace(step, store="")
+    step = await _without_moved_store(step, node)
     changed_files = []
     new_nats_config = None
     for damaged in step.files:
@@ -83,6 +81,16 @@ async def derive_files(step: DeriveConfiguration, reader_of: Callable[[str], Nod
     if not changed_files:
         raise RepairRefused(f"the peers of {step.node} have nothing that its files lack")
     return changed_files
+
+
+async def _without_moved_store(step: DeriveConfiguration, node: NodeReader) -> DeriveConfiguration:
+    """Return the step with an empty (unknown) store path, if the node no longer has a store at that path.
+
+    The path was taken from the server's log, and the store may have been moved since that line was written.
+    """
+    if step.store and not await node.exists(node.data_path(f"{step.store}/jetstream")):
+        return replace(step, store="")
+    return step
 
 
 def derived_text(

@@ -50,25 +50,32 @@ async def route_hosts(shells: Sequence[NodeShell], reached: Sequence[str], writt
 def choose_host(machine: Machine, written: Sequence[str], views: Sequence[Resolved]) -> str:
     """Return the host by which routes should name a machine, or an empty string if none is known to work.
 
-    ``written`` are the hosts in the existing routes. If one of them is the machine's, that one stays. Otherwise, a
+    ``written`` are the hosts in the existing routes. If one of them already means the machine, it stays. Otherwise, a
     cluster that uses only IP addresses gets the machine's address in the same network. A cluster that uses names gets
-    a name that leads to the machine on all other nodes. ``views`` has the names as each of those resolves them.
+    a name in the style of the existing ones, which all other nodes must resolve to the machine.
+
+    ``views`` has one entry for each other node: the addresses to which that node resolves each name.
     """
-
-    def resolves_to_machine(host: str, resolved: Resolved) -> bool:
-        return not resolved.get(host, frozenset()).isdisjoint(machine.addresses)
-
     for host in written:
-        is_own = host in machine.addresses or host in machine.names
-        if is_own or any(resolves_to_machine(host, resolved) for resolved in views):
+        if _may_mean_machine(host, machine, views):
             return host
     if all(map(_is_address, written)):
         return min(machine.addresses, key=lambda address: _network_distance(address, written[0]), default="")
-    # the machine's possible names, in the style of the existing ones
     for name in _names_like(machine, written):
-        if all(resolves_to_machine(name, resolved) for resolved in views):
+        if all(_resolves_to(name, machine, resolved) for resolved in views):
             return name
     return ""
+
+
+def _may_mean_machine(host: str, machine: Machine, views: Sequence[Resolved]) -> bool:
+    """Tell whether a host is an address or a name of the machine, or some other node resolves it to the machine."""
+    is_own = host in machine.addresses or host in machine.names
+    return is_own or any(_resolves_to(host, machine, resolved) for resolved in views)
+
+
+def _resolves_to(host: str, machine: Machine, resolved: Resolved) -> bool:
+    """Tell whether one node, whose lookups are in ``resolved``, resolves a host to an address of the machine."""
+    return not resolved.get(host, frozenset()).isdisjoint(machine.addresses)
 
 
 def _network_distance(address: str, other: str) -> int:

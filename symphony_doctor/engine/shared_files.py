@@ -14,7 +14,7 @@ from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.command import SettingChange, doctor_command
 from symphony_doctor.model.container_files import SAME_IN_CHART, ObjectKey, describe_keys, origin_of
 from symphony_doctor.model.evidence import Seen
-from symphony_doctor.model.finding import Finding, Remedy
+from symphony_doctor.model.finding import Finding, Remedy, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.report import ReportedFinding
 from symphony_doctor.model.steps import Edit, RemedyStep, Restart, Run, Start, Wait
@@ -74,10 +74,8 @@ def _has_pods(cluster: Cluster) -> bool:
 def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
     """Yield the findings of a check, and merge those that have the same evidence from the same shared files.
 
-    The merged finding names all their nodes, and has the worst of their severities.
-
-    A shared file is one that several pods mount from the same ConfigMap or Secret. ``former_subjects`` keeps the
-    subjects of the merged findings, so that a comparison with an earlier report recognises them.
+    A shared file is one that several pods mount from the same ConfigMap or Secret. A fault in it is one fault, although
+    the check reports it for each pod.
     """
     groups: dict[Hashable, list[Finding]] = {}
     for position, finding in enumerate(outcome.findings):
@@ -85,18 +83,21 @@ def _merged_findings(outcome: Outcome, cluster: Cluster) -> Iterator[Finding]:
         group_key = _fault_key(finding, cluster) or position
         groups.setdefault(group_key, []).append(finding)
     for group in groups.values():
-        first, *others = group
-        if not others:
-            yield first
-            continue
-        nodes = tuple(dict.fromkeys(chain.from_iterable(finding.nodes for finding in group)))
-        yield replace(
-            first,
-            title=_title_for_all(first, nodes),
-            nodes=nodes,
-            severity=max(finding.severity or outcome.check.severity for finding in group),
-            former_subjects=(*first.former_subjects, *(other.subject for other in others)),
-        )
+        yield group[0] if len(group) == 1 else _merge_findings(group, outcome.check.severity)
+
+
+def _merge_findings(findings: list[Finding], default_severity: Severity) -> Finding:
+    """Return one finding that names the nodes of all ``findings``, and has the worst of their severities."""
+    first, *others = findings
+    nodes = tuple(dict.fromkeys(chain.from_iterable(finding.nodes for finding in findings)))
+    return replace(
+        first,
+        title=_title_for_all(first, nodes),
+        nodes=nodes,
+        severity=max(finding.severity or default_severity for finding in findings),
+        # these let a comparison with an earlier report recognise the separate findings in the merged one
+        former_subjects=(*first.former_subjects, *(other.subject for other in others)),
+    )
 
 
 def _title_for_all(finding: Finding, nodes: Sequence[str]) -> str:

@@ -33,48 +33,74 @@ def with_tls_remedies(findings: Sequence[ReportedFinding], cluster: Cluster) -> 
 
     If many certificates have expired, the errors about certificates share one renewal for all nodes instead.
     """
-    errors = [item for item in findings if item.severity >= Severity.ERROR]
-    # those of the checks that declare that damaged TLS files can cause their findings
-    tls_errors = [item for item in errors if DamagedFiles.TLS in item.traits.from_damaged_files]
-    remedy_by_id: dict[str, Remedy] = {}
-    if tls_errors and (renewal := _renewal_of_many_remedy(cluster)):
-        remedy_by_id = {item.id: renewal for item in tls_errors if item.finding.subject.kind == "certificate"}
-    # an error about several nodes gets the remedy of only one, and a node that is down comes first
+    remedy_by_id = _common_remedies(list(filter(_is_tls_error, findings)), cluster)
+    return tuple(item.with_remedies((remedy_by_id[item.id],)) if item.id in remedy_by_id else item for item in findings)
+
+
+def _is_tls_error(item: ReportedFinding) -> bool:
+    """Tell whether a finding is an error or worse, and its check declares that damaged TLS files can cause it."""
+    return item.severity >= Severity.ERROR and DamagedFiles.TLS in item.traits.from_damaged_files
+
+
+def _common_remedies(errors: list[ReportedFinding], cluster: Cluster) -> dict[str, Remedy]:
+    """Return the remedy that replaces those of each TLS error, by finding ID. Errors that keep theirs are omitted.
+
+    An error about several nodes gets the remedy of only one of them, preferably of a node that is down.
+    """
+    remedy_by_id = _common_renewal(errors, cluster)
     for node in sorted(cluster.nodes, key=lambda node: not node.is_down):
-        node_errors = [item for item in tls_errors if node.name in item.finding.nodes and item.id not in remedy_by_id]
+        node_errors = [item for item in errors if node.name in item.finding.nodes and item.id not in remedy_by_id]
         if node_errors and (remedy := _tls_remedy_of_node(cluster, node, node_errors)):
             remedy_by_id.update((item.id, remedy) for item in node_errors)
-    return tuple(item.with_remedies((remedy_by_id[item.id],)) if item.id in remedy_by_id else item for item in findings)
+    return remedy_by_id
+
+
+def _common_renewal(errors: list[ReportedFinding], cluster: Cluster) -> dict[str, Remedy]:
+    """Map the ID of each error about a certificate to one renewal for all nodes, if many certificates have expired."""
+    if errors and (renewal := _renewal_of_many_remedy(cluster)):
+        return {item.id: renewal for item in errors if item.finding.subject.kind == "certificate"}
+    return {}
 
 
 def _tls_remedy_of_node(cluster: Cluster, node: Node, findings: Sequence[ReportedFinding]) -> Remedy | None:
     """Return the one remedy for the TLS errors of a node, or ``None`` if the findings should keep their own remedies.
 
-    Files from a Secret or ConfigMap are restored there. A damaged nats.config, or files that a peer can supply, lead to
-    a rebuild of the node. Otherwise an operator must install a certificate, or the node only needs to load its files.
+    If a pod has its damaged files from a Secret or ConfigMap, they must be restored there. Otherwise a rebuild copies
+    the files from the node's peers. If no peer can supply them, an operator must install a certificate. If the files
+    are intact, the node may only need to load them.
     """
-    if any(chain.node == node.name and chain.is_certain for chain in incomplete_chains(cluster)):
-        return None  # the certificate is good, and the finding names the missing intermediate certificate
-    # `sources` are the nodes to copy files from; `tasks` are what a person must do if no copy helps
+    if _lacks_intermediate_certificate(cluster, node):
+        return None  # the node's own certificate is good, and the finding already says what to add
     repair = tls_repair_of(cluster, node)
     peers_can_supply_files = bool(repair.sources)
-    needs_operator = bool(repair.tasks)
-    needs_new_files = peers_can_supply_files or needs_operator
-    # the origins are the keys of the Secrets and ConfigMaps from which a pod has these files
-    if needs_new_files and (origins := _tls_origins(cluster, node, repair)):
-        title = f"Put valid files into {describe_keys(origins)}"
-        return _restore_in_objects(cluster, title, origins, *_tasks_for_shared_files(cluster, node, repair))
-    is_nats_config_damaged = any(damaged.file == NATS for damaged in damage_of(cluster, node))
-    if is_nats_config_damaged:
-        # RT007 reports that the TLS of the routes differs between nodes
-        is_about_tls = needs_new_files or any(item.code == "RT007" for item in findings)
-        # a rebuild completes the node's files from its peers; `tls_nodes` are the nodes whose TLS files were read
-        return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
+    needs_new_files = peers_can_supply_files or bool(repair.tasks)  # tasks are what a person must do by hand
+    if needs_new_files and (secret_keys := _tls_origins(cluster, node, repair)):
+        title = f"Put valid files into {describe_keys(secret_keys)}"
+        return _restore_in_objects(cluster, title, secret_keys, *_tasks_for_shared_files(cluster, node, repair))
+    if any(damaged.file == NATS for damaged in damage_of(cluster, node)):
+        return _rebuild_with_nats_config(cluster, node, findings, needs_new_files=needs_new_files)
     if peers_can_supply_files:
         return rebuild(cluster, node)
-    if needs_operator:
+    if needs_new_files:
         return _manual_installation_remedy(cluster, node)
     return _remedy_for_readable_files(cluster, node, repair)
+
+
+def _lacks_intermediate_certificate(cluster: Cluster, node: Node) -> bool:
+    """Tell whether the certificate chain of a node is known to lack an intermediate certificate."""
+    return any(chain.node == node.name and chain.is_certain for chain in incomplete_chains(cluster))
+
+
+def _rebuild_with_nats_config(
+    cluster: Cluster, node: Node, findings: Sequence[ReportedFinding], *, needs_new_files: bool
+) -> Remedy | None:
+    """Return the rebuild of a node whose nats.config is damaged, or ``None`` if that would not repair its TLS.
+
+    A rebuild helps if the node needs new TLS files, or if its TLS settings for routes differ from those of the other
+    nodes, which is what the check RT007 reports. It also needs some node whose TLS files were read.
+    """
+    is_about_tls = needs_new_files or any(item.code == "RT007" for item in findings)
+    return rebuild(cluster, node) if is_about_tls and tls_nodes(cluster) else None
 
 
 def _manual_installation_remedy(cluster: Cluster, node: Node) -> Remedy:
@@ -136,16 +162,20 @@ def _remedy_for_readable_files(cluster: Cluster, node: Node, repair: TlsRepair) 
     if is_untrusted and (origins := _tls_origins(cluster, node, repair)):
         title = f"Put a certificate that ca_file accepts, and its key, into {describe_keys(origins)}"
         return _restore_in_objects(cluster, title, origins, _NO_RESTART)
-    presented_digests = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
-    # an empty digest is that of a certificate whose content is unknown
-    presents_other_certificate = bool(presented_digests - {"", certificate_in_file.digest})
-    if not presents_other_certificate or certificate_in_file.refused_roles:
+    if not _presents_other_certificate(node, certificate_in_file.digest) or certificate_in_file.refused_roles:
         return None  # the file is loaded already, or its certificate is unfit for routes
     if is_untrusted:
         # the server still runs with its former certificate, so the remedy is to put that one back
         return _take_back_certificates(cluster)
     title = f"Restart Symphony on {node.name}: it then loads the new certificate"
     return Remedy(title, (Restart(node=node.name),), Risk.DISRUPTIVE)
+
+
+def _presents_other_certificate(node: Node, digest: str) -> bool:
+    """Tell whether a running server presents a certificate for routes that is not the one with this ``digest``."""
+    presented_digests = {entry.certificate.get().digest for entry in route_certificates(node) if entry.live}
+    # an empty digest belongs to a certificate whose content is unknown
+    return bool(presented_digests - {"", digest})
 
 
 def _take_back_certificates(cluster: Cluster) -> Remedy:
@@ -163,20 +193,20 @@ def _take_back_certificates(cluster: Cluster) -> Remedy:
 def _renewal_of_many_remedy(cluster: Cluster) -> Remedy | None:
     """Return the manual renewal for so many expired certificates that the doctor cannot restart the nodes itself.
 
-    Return ``None`` if only one has expired, or only a minority whose nodes can rejoin one at a time. The remedy has
-    commands only if no node can rejoin alone, so that all must stop and start together, and if all their files were
-    read.
+    Return ``None`` if only one certificate has expired, or if the nodes are a minority that can rejoin one at a
+    time.
+
+    If a single renewed node cannot rejoin, all these nodes must stop and start together, and the remedy lists the
+    commands for that. In the other cases it has only instructions.
     """
     expired_nodes = [node for node in cluster.nodes if presents_expired(node, cluster.observed_at)]
-    valid_nodes = [node for node in cluster.nodes if not node.is_down and node not in expired_nodes]
-    # a renewed node can only connect to those with a valid certificate, and must reach a majority with them
-    can_rejoin_alone = len(valid_nodes) + 1 >= cluster.majority
+    can_rejoin_alone = _can_renewed_node_rejoin(cluster, expired_nodes)
     is_minority = len(expired_nodes) < cluster.majority
     if len(expired_nodes) <= 1 or (can_rejoin_alone and is_minority):
         return None
     remedy = _renewal_instructions(expired_nodes, cluster.observed_at, can_rejoin_alone=can_rejoin_alone)
     if any(node.directory is None for node in expired_nodes):
-        return remedy  # without commands: only their files show whether they can start again
+        return remedy  # the files of a node were not read, so it is unknown whether it could start again
     if can_rejoin_alone:
         # a majority has expired. `ok-to-stop` cannot log in to those nodes, so no commands for the restarts are offered
         return replace(remedy, risk=Risk.DISRUPTIVE)
@@ -185,6 +215,15 @@ def _renewal_of_many_remedy(cluster: Cluster) -> Remedy | None:
     names = [node.name for node in expired_nodes]
     steps = (manual_check, *on_each(names, Stop()), *on_each(names, Start()), Wait(minutes=3))
     return replace(remedy, commands=steps, risk=Risk.DISRUPTIVE)
+
+
+def _can_renewed_node_rejoin(cluster: Cluster, expired_nodes: list[Node]) -> bool:
+    """Tell whether one of the ``expired_nodes`` would be part of a majority after a restart with a new certificate.
+
+    It can connect only to the running nodes whose certificates are still valid.
+    """
+    valid_nodes = [node for node in cluster.nodes if not node.is_down and node not in expired_nodes]
+    return len(valid_nodes) + 1 >= cluster.majority
 
 
 def _renewal_instructions(expired_nodes: list[Node], now: float, *, can_rejoin_alone: bool) -> Remedy:

@@ -102,24 +102,35 @@ def _setting(leaf: Leaf, path: Path, fingerprint: Fingerprint) -> Setting:
     if is_text and secret_values.is_public(text):
         return Setting(path, leaf.value, _jwt_summary(text) or leaf.spelling, leaf.position)
 
+    display = _masked_display(leaf, text, fingerprint)
+    if display is None:
+        return Setting(path, leaf.value, leaf.spelling, leaf.position)
+    return Setting(path, None, display, leaf.position, secret=True)
+
+
+def _masked_display(leaf: Leaf, text: str, fingerprint: Fingerprint) -> str | None:
+    """Return what to display for a value that is or contains a secret; ``None`` if it may be shown as it is.
+
+    ``text`` is the leaf's value as a text. It is masked as a whole unless it has a shape, such as a port or a URL, that
+    the allowlist permits for its key.
+    """
     names = tuple(key for key in leaf.path if not isinstance(key, Index))
     allowed_shapes = symphony_values.rule_of(names)
     shape = harmless.fitting(allowed_shapes, text)
     if shape is None:
         display = harmless.masked(text, fingerprint, names)
-        if not is_text:
+        if not isinstance(leaf.value, str):
             # the type is included, because the number 1 and the text "1" must not have the same fingerprint. `Unlisted`
             # keeps the doctor from searching documents for such a common value
             display = fingerprint(Unlisted(f"{type(leaf.value).__name__} {text}"))
-        return Setting(path, None, display, leaf.position, secret=True)
+        return display
 
     # a value of an allowed shape can still have a secret part, such as the password in a URL
     shown, is_masked = harmless.shown(shape, text, fingerprint, names=names)
     if not is_masked:
-        return Setting(path, leaf.value, leaf.spelling, leaf.position)
+        return None
     # a value that is masked as a whole is shown as its bare fingerprint; any other as a JSON string
-    display = shown if FINGERPRINT.fullmatch(shown) else json.dumps(shown, ensure_ascii=False)
-    return Setting(path, None, display, leaf.position, secret=True)
+    return shown if FINGERPRINT.fullmatch(shown) else json.dumps(shown, ensure_ascii=False)
 
 
 def _masked_paths(leaves: Iterable[Leaf], fingerprint: Fingerprint) -> list[Path]:

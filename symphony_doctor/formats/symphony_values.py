@@ -179,15 +179,21 @@ def _shapes(name: str) -> tuple[Shape, ...]:
         return shapes_of_whole_name
     if not words or not all(word in _KNOWN_WORDS or word.isdigit() for word in words):
         return ()
-    shapes: tuple[Shape, ...] = _SHAPES_BY_NAME.get(words[-1], ())
-    if words[0] in _QUANTITY_PREFIXES:
-        shapes = (*shapes, Shape.SIZE, Shape.DURATION)
-    if words[0] in _FLAG_PREFIXES:
-        shapes = (*shapes, Shape.FLAG)
+    shapes = (*_SHAPES_BY_NAME.get(words[-1], ()), *_shapes_for_first_word(words[0]))
     if _SENSITIVE.isdisjoint(words):
         return shapes
     # a key such as token_lifetime may describe a secret, but must not show one
     return tuple(shape for shape in shapes if shape in _SHAPES_FOR_SECRETS)
+
+
+def _shapes_for_first_word(word: str) -> tuple[Shape, ...]:
+    """Return the shapes that the first word of a key allows: a size or a duration for ``max``, a flag for ``is``."""
+    shapes: tuple[Shape, ...] = ()
+    if word in _QUANTITY_PREFIXES:
+        shapes += (Shape.SIZE, Shape.DURATION)
+    if word in _FLAG_PREFIXES:
+        shapes += (Shape.FLAG,)
+    return shapes
 
 
 _KNOWN_WORDS: Final = _GROUPS | _SHAPES_BY_NAME.keys() | _MORE

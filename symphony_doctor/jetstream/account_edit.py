@@ -241,12 +241,7 @@ class AccountEdit:
         """
         watch = self._watch
         servers = arguments.servers
-        stored_jwts = await self._look_up_stored(servers) if watch.has_news else set()
-        is_earlier_push_stored = bool(stored_jwts & watch.own)
-        if is_earlier_push_stored:
-            # the updates have arrived late, and that push may have overwritten them
-            self._concurrent_updates = list(watch.updates)
-            self._may_have_lost_update = True
+        stored_jwts = await self._take_in_late_updates(servers)
         has_lingered = False
         for round_number in range(_MAX_ROUNDS):
             watch.has_news = False
@@ -257,15 +252,9 @@ class AccountEdit:
             failure = None
             # a foreign update that every resolver has, or will get, needs no push
             if not self._is_in_force(jwt, stored_jwts):
-                count_before_push = len(watch.updates)
-                # the caller's request is only for the caller's own JWT
-                custom_send = arguments.send if jwt is arguments.jwt else None
-                failure = await self._send(jwt, servers, custom_send)
-                stored_jwts = await self._look_up_stored(servers)
-                # the push may have overwritten the updates that arrived meanwhile; the next round merges them
-                self._concurrent_updates += watch.updates[count_before_push:]
+                failure, stored_jwts = await self._push_and_look_up(jwt, arguments)
                 if self._concurrent_updates and not watch.has_news and not has_lingered:
-                    # the other program may have read the doctor's outdated JWT, and be about to push its next one
+                    # wait once: the other program may have read the doctor's outdated JWT, and be about to push again
                     has_lingered = True
                     await asyncio.sleep(_LINGER_SECONDS)
                     stored_jwts = await self._look_up_stored(servers)
@@ -279,6 +268,35 @@ class AccountEdit:
                 break  # the foreign update is restored, but the doctor's change is not made
             return
         raise JwtChangeError("another program changes it all the time")
+
+    async def _take_in_late_updates(self, servers: int) -> set[bytes]:
+        """Handle the requests of other programs that have arrived since the last push, and return the stored JWTs.
+
+        If a resolver still stores a JWT that the doctor pushed earlier, that push may have overwritten their updates.
+        Without such requests, the resolvers are not asked, and the set is empty.
+        """
+        watch = self._watch
+        if not watch.has_news:
+            return set()
+        stored_jwts = await self._look_up_stored(servers)
+        is_earlier_push_stored = bool(stored_jwts & watch.own)
+        if is_earlier_push_stored:
+            self._concurrent_updates = list(watch.updates)
+            self._may_have_lost_update = True
+        return stored_jwts
+
+    async def _push_and_look_up(self, jwt: Jwt, arguments: _PushArguments) -> tuple[Exception | None, set[bytes]]:
+        """Push a JWT once. Return the failure of the push, if any, and the JWTs that the resolvers then store.
+
+        The push may overwrite updates that other programs send meanwhile, so these are noted for the next round.
+        """
+        count_before_push = len(self._watch.updates)
+        # the caller's own way to send applies only to the caller's own JWT
+        custom_send = arguments.send if jwt is arguments.jwt else None
+        failure = await self._send(jwt, arguments.servers, custom_send)
+        stored_jwts = await self._look_up_stored(arguments.servers)
+        self._concurrent_updates += self._watch.updates[count_before_push:]
+        return failure, stored_jwts
 
     async def _send(self, jwt: Jwt, servers: int, send: Send | None) -> Exception | None:
         """Push once. A failure is returned, because a server that has accepted the JWT can have lost an update."""

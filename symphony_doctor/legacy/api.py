@@ -67,12 +67,15 @@ def results_of(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
         # the adaptation has replaced exactly those nodes whose client port is unknown
         node_pairs = zip(adapted_cluster.nodes, cluster.nodes, strict=True)
         nodes_with_unknown_port = [adapted for adapted, original in node_pairs if adapted is not original]
-        # an unknown client port is None, so an old check fails when it reads one of its attributes
-        has_read_port_of_none = error.obj is None and error.name in {"host", "port", "where"}
-        if not nodes_with_unknown_port or not has_read_port_of_none:
+        if not nodes_with_unknown_port or not _has_read_unknown_port(error):
             raise
         missing_config = nodes_with_unknown_port[0].nats_config
         missing_config.get()  # raises EvidenceMissing, so the engine skips the check
+
+
+def _has_read_unknown_port(error: AttributeError) -> bool:
+    """Tell whether a check has failed because it read an attribute of an unknown client port, which is ``None``."""
+    return error.obj is None and error.name in {"host", "port", "where"}
 
 
 def _without_unknown_clients(cluster: Cluster) -> Cluster:

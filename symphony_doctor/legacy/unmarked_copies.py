@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 
 from symphony_doctor.changes.unfinished_work import current_work, left_down
@@ -20,16 +21,19 @@ def unmarked_copy_warning(cluster: Cluster, journal: Path) -> str:
     empty_nodes = [node for node in cluster.nodes if is_store_empty(node)]
     if cluster.size - len(empty_nodes) < cluster.majority:
         return ""  # too few nodes have data; the check for an empty majority (DL002) already warns against a start
-    # each is what an interrupted command has left in the journal
+    # `work` is the record that an interrupted command has left in the journal
     for work in current_work(cluster, journal):
         unmarked_nodes = [
             node.name for node in empty_nodes if node.name in left_down(work, cluster) and not awaits_copy(node)
         ]
-        # the repairs of an empty majority (DL002) and of a vanished store (DL008) copy a store
-        copies_store = any(finding_id.startswith(("DL002-", "DL008-")) for finding_id in work.findings)
-        if unmarked_nodes and copies_store:
+        if unmarked_nodes and _is_repaired_by_copy(work.findings):
             return (
                 f"{join_names(unmarked_nodes)} must not start without a store. "
                 f"Create the empty file {UNFINISHED_COPY} in its store_dir, so that `fix` completes the copy"
             )
     return ""
+
+
+def _is_repaired_by_copy(finding_ids: Iterable[str]) -> bool:
+    """Tell whether the repair of a finding copies a store: that of an empty majority, or of a vanished store."""
+    return any(finding_id.startswith(("DL002-", "DL008-")) for finding_id in finding_ids)

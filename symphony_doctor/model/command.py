@@ -327,14 +327,17 @@ def _render_lines(commands: Sequence[Command]) -> Iterator[str]:
         if command.needs_credentials and not has_credentials_hint:
             has_credentials_hint = True
             yield EXPORT_CREDENTIALS
-        if not command.arguments:
-            continue  # it is only a heading
-        if why_not_shown := explanation(command):
-            yield why_not_shown
-        elif command.arguments[0] == EDITOR:
-            yield edit_instruction(command)
-        else:
-            yield command_line(command)
+        if command.arguments:  # a command without arguments is only a heading
+            yield _line_or_instruction(command)
+
+
+def _line_or_instruction(command: Command) -> str:
+    """Return the shell line of a command, the instruction for an edit, or the reason why it cannot be shown."""
+    if why_not_shown := explanation(command):
+        return why_not_shown
+    if command.arguments[0] == EDITOR:
+        return edit_instruction(command)
+    return command_line(command)
 
 
 def edit_instruction(command: Command) -> str:
@@ -402,13 +405,7 @@ def command_line(command: Command) -> str:
     adapt_to_shell = for_this_shell if runs_here else without_missing_sudo
     line = _quote_all(adapt_to_shell(command.arguments))
     if command.input is not None:
-        reads_node_file = command.node is not None and command.input != "/dev/null"
-        if reads_node_file and needs_sudo_on_nodes():
-            # with a redirection, the shell would open the file with the user's rights
-            read_as_root = _quote_all(("sudo", "cat", path_argument(command.input)))
-            line = f"{read_as_root} | {line}"
-        else:
-            line += f" < {_quote(command.input)}"
+        line = _with_input(line, command.input, is_on_node=command.node is not None)
     if command.in_background:
         return line + IN_BACKGROUND
     if command.pipe:
@@ -419,6 +416,17 @@ def command_line(command: Command) -> str:
     if command.then:
         line += f" && {_quote_all(adapt_to_shell(command.then))}"
     return line
+
+
+def _with_input(line: str, file: str, *, is_on_node: bool) -> str:
+    """Return a shell line that reads its standard input from a file.
+
+    With `<`, the shell opens the file with the user's rights. So a node's file that needs root goes through `sudo cat`.
+    """
+    if is_on_node and file != "/dev/null" and needs_sudo_on_nodes():
+        read_as_root = _quote_all(("sudo", "cat", path_argument(file)))
+        return f"{read_as_root} | {line}"
+    return f"{line} < {_quote(file)}"
 
 
 def _quote_all(arguments: tuple[str, ...]) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from itertools import combinations, permutations
 from typing import Final, NamedTuple
@@ -175,15 +175,20 @@ class Copies:
             return _ReplacementEffect(is_known=False)
         may_lose_messages = comparison.may_have_extra_messages(discarded, replacement)
         conflict = Conflict(stream, node, discarded, replacement) if may_lose_messages else None
-        # its extra messages are outdated if the replacement has removed them on purpose: after their acknowledgement,
-        # in a stream that removes such messages, or in a purge
-        has_acknowledged_messages = comparison.removals.is_consumed and self._has_only_acknowledged_extras(
-            stream, discarded, replacement
-        )
-        is_outdated = has_acknowledged_messages or self._may_have_purged_messages(discarded, comparison)
+        is_outdated = self._has_outdated_messages(stream, comparison, discarded, replacement)
         lacks_messages = comparison.has_extra_messages(replacement, discarded)
         needs_second_sample = comparison.needs_second_sample(discarded, replacement)
         return _ReplacementEffect(conflict, may_gain=is_outdated or lacks_messages, is_known=not needs_second_sample)
+
+    def _has_outdated_messages(self, stream: Stream, comparison: Comparison, replica: Copy, reference: Copy) -> bool:
+        """Tell whether ``replica`` may still have messages that ``reference`` has removed on purpose.
+
+        A work queue or an interest stream removes messages after their acknowledgement, and any stream can be purged.
+        """
+        removes_acknowledged = comparison.removals.is_consumed
+        if removes_acknowledged and self._has_only_acknowledged_extras(stream, replica, reference):
+            return True
+        return self._may_have_purged_messages(replica, comparison)
 
     def _replacements(self, stream: Stream, discards: list[Discard]) -> Iterator[tuple[str, str | None]]:
         """Yield each node that discards its replica, paired with each node whose replica may then replace it.
@@ -198,20 +203,14 @@ class Copies:
         discarding_nodes = {discard.node for discard in discards}
         for discard in discards:
             if discard.node is None:
-                # the stream is scaled: the server keeps the leader, and is free to choose the other replicas
-                is_scaled_down = discard.replicas < min(stream.config.num_replicas, len(replica_nodes))
-                if is_scaled_down:
-                    yield from ((node, leader) for node in replica_nodes if node != leader)
+                yield from ((node, leader) for node in _dropped_by_scaling(stream, discard, replica_nodes, leader))
             elif discard.source is not None:
                 yield discard.node, discard.source
             elif leader and leader not in discarding_nodes:
                 yield discard.node, leader
             else:
                 # the present leader does not stay, and any of the remaining nodes can be elected
-                remaining_nodes = [node for node in replica_nodes if node not in discarding_nodes]
-                yield from ((discard.node, node) for node in remaining_nodes)
-                if not remaining_nodes:
-                    yield discard.node, None
+                yield from ((discard.node, node) for node in _possible_leaders(replica_nodes, discarding_nodes))
 
     def _replica_nodes(self, stream: Stream) -> list[str]:
         """Return the nodes that have a replica of a stream, according to its Raft group, their server or their disk."""
@@ -230,6 +229,12 @@ class Copies:
         if leader is None:
             return False
         followers = [replica for replica, _peer in self._samples.followers(stream, comparison.copies)]
+        if self._is_any_behind_for_long(comparison, leader, followers):
+            return True
+        return self._does_any_seem_to_lack(comparison, leader, followers)
+
+    def _is_any_behind_for_long(self, comparison: Comparison, leader: Copy, followers: list[Copy]) -> bool:
+        """Tell whether a follower that counts as current, or a server that has just started, is long behind."""
         current_followers = [replica for replica in followers if replica.is_current]
         # a server that has just started can be healthy in the second sample, which must then compare its replicas too
         just_started = [
@@ -237,10 +242,11 @@ class Copies:
             for replica in _reported_by_servers(comparison)
             if comparison.now - self._started_at(replica) < _MAX_SETTLING_SECONDS
         ]
-        if any(comparison.is_behind_for_long(leader, replica) for replica in (*current_followers, *just_started)):
-            return True
+        return any(comparison.is_behind_for_long(leader, replica) for replica in (*current_followers, *just_started))
+
+    def _does_any_seem_to_lack(self, comparison: Comparison, leader: Copy, followers: list[Copy]) -> bool:
+        """Tell whether some replica seems to lack messages that the leader or a healthy server has."""
         for replica, reference in permutations((leader, *followers), 2):
-            # only the leader or a healthy server is a fair reference
             is_reliable = reference is leader or reference.node in self._samples.healthy
             if is_reliable and comparison.seems_to_lack(replica, reference):
                 return True
@@ -261,8 +267,7 @@ class Copies:
         comparison = self._samples.comparison(stream)
         leader = self._samples.leader(stream)
         comparable = self._comparable_replicas(stream, comparison)
-        # all pairs: a leader that responds late can seem to agree with two replicas that differ
-        if not any(comparison.differs(first, second) for first, second in combinations(comparable, 2)):
+        if not _does_any_pair_differ(comparison, comparable):
             return None
         replicas = [replica for replica in comparable if not self._awaits_ack_cleanup(replica, comparable, comparison)]
         candidates = [replica for replica in replicas if not self._may_have_purged_messages(replica, comparison)]
@@ -270,9 +275,9 @@ class Copies:
         diverged = tuple(replica for replica in replicas if replica not in best)
         if not diverged or not best:
             return None
-        # a diverged replica may have messages that the kept ones lack, so a person must decide
+        # if a diverged replica may have messages that the kept replicas lack, a person must decide which ones to keep
         is_contested = any(comparison.may_have_extra_messages(replica, best[0]) for replica in diverged)
-        # all diverged replicas were ruled out because they may have brought purged messages back
+        # true if the only reason to discard the diverged replicas is that they may have brought purged messages back
         has_purged = all(replica not in candidates for replica in diverged)
         return Vote(stream, tuple(best), diverged, leader, is_contested, has_purged)
 
@@ -373,35 +378,66 @@ class Copies:
     def _awaits_ack_cleanup(self, replica: Copy, replicas: Iterable[Copy], comparison: Comparison) -> bool:
         """Tell whether a replica has more messages only because they were acknowledged while its server was down.
 
-        In a work queue or an interest stream, the server removes such messages within minutes after its start.
-
-        That is assumed if its server has started recently, and another replica is shorter: it has removed more
-        messages. If further replicas agree with this one, all of them must have started recently, while a shorter one
-        kept running.
+        In a work queue or an interest stream, the server removes such messages within minutes after its start. So
+        this is assumed if the server has started recently, and another replica has removed more messages. If further
+        replicas have the same extra messages, a rolling restart must explain them all.
         """
         if not comparison.removals.is_consumed:
-            return False
+            return False  # this stream does not remove acknowledged messages
         if comparison.now - self._started_at(replica) > _MAX_ACK_CLEANUP_SECONDS:
-            return False  # it would have removed them by now
+            return False  # the server would have removed them by now
         others = [other for other in replicas if other is not replica]
-        shorter = [other for other in others if other.removed > replica.removed and comparison.differs(replica, other)]
-        # in another history, the higher sequence has the older message; no cleanup explains that
-        if not shorter or any(is_other_history(other, replica) for other in others):
+        shorter = _have_removed_more(comparison, replica, others)
+        if not shorter:
             return False
+        if any(is_other_history(other, replica) for other in others):
+            return False  # the replicas have received different messages, which no cleanup explains
         agreeing = [other for other in others if not comparison.differs(replica, other)]
-        if not agreeing:
-            return True
-        # Others agree with it. That can still be harmless: in a rolling restart, each server that was down keeps the
-        # same messages. Then all of them have started recently, and a shorter replica was running all the time.
-        first_start = min(map(self._started_at, (replica, *agreeing)))
-        # a start time of 0 is unknown; a replica with a shortfall is proven to lack unacknowledged messages
+        return not agreeing or self._is_rolling_restart([replica, *agreeing], shorter, comparison.now)
+
+    def _is_rolling_restart(self, longer: list[Copy], shorter: list[Copy], now: float) -> bool:
+        """Tell whether a rolling restart explains why the ``longer`` replicas have messages that the ``shorter`` lack.
+
+        Each server that was down keeps the messages that were acknowledged meanwhile. So the servers of all longer
+        replicas must have started recently, and the server of a shorter replica must have been running since before.
+        """
+        first_start = min(map(self._started_at, longer))
+        # a start time of 0 is unknown. A replica with a shortfall does not count: it lacks unacknowledged messages too
         has_kept_running = any(0 < self._started_at(other) < first_start and not other.shortfall for other in shorter)
-        return has_kept_running and comparison.now - first_start <= _MAX_ACK_CLEANUP_SECONDS
+        return has_kept_running and now - first_start <= _MAX_ACK_CLEANUP_SECONDS
 
     def _started_at(self, replica: Copy) -> float:
         """Return the time at which the server of a replica has started; 0 if it is unknown."""
         server = server_with(self._cluster, replica)
         return server.started_at if server is not None else 0.0
+
+
+def _have_removed_more(comparison: Comparison, replica: Copy, others: list[Copy]) -> list[Copy]:
+    """Return those of the ``others`` that differ from ``replica``, and have removed more messages than it has."""
+    return [other for other in others if other.removed > replica.removed and comparison.differs(replica, other)]
+
+
+def _does_any_pair_differ(comparison: Comparison, replicas: Iterable[Copy]) -> bool:
+    """Tell whether any two replicas differ.
+
+    It is not enough to compare each with the leader: one that responds late can seem to agree with two that differ.
+    """
+    return any(comparison.differs(first, second) for first, second in combinations(replicas, 2))
+
+
+def _dropped_by_scaling(stream: Stream, discard: Discard, replica_nodes: Collection[str], leader: str) -> list[str]:
+    """Return the nodes that may lose their replica if a stream is scaled to ``discard.replicas``.
+
+    In a scale-down, the server keeps the leader and is free to choose among the others, so any of them may be dropped.
+    """
+    is_scaled_down = discard.replicas < min(stream.config.num_replicas, len(replica_nodes))
+    return [node for node in replica_nodes if node != leader] if is_scaled_down else []
+
+
+def _possible_leaders(replica_nodes: Iterable[str], discarding_nodes: Collection[str | None]) -> list[str | None]:
+    """Return the nodes that keep their replica, and so can be elected; ``[None]`` if all nodes discard theirs."""
+    remaining_nodes: list[str | None] = [node for node in replica_nodes if node not in discarding_nodes]
+    return remaining_nodes or [None]
 
 
 def _reported_by_servers(comparison: Comparison) -> list[Copy]:

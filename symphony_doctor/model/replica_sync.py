@@ -62,14 +62,22 @@ class ReplicaSync:
         if stream.config.num_replicas == 1 and not stream.state.replicas:
             only_server = frozenset((stream.state.leader,))
             return Group(size=1, members=only_server, in_sync=only_server)
+        return self._replicated_group(stream, stream.state, stopping)
+
+    def _replicated_group(self, stream: Stream, state: StreamState, stopping: Collection[str]) -> Group:
+        """Return the members of a replicated stream, and which are in sync. ``state`` is what its leader reports.
+
+        A member is in sync if it follows the leader and lacks no message, including the messages that only the
+        ``stopping`` servers have.
+        """
         states = self._samples.by_server(stream.account, stream.name)
         earlier = self._samples.earlier
         states_before = earlier.by_server(stream.account, stream.name) if earlier is not None else None
         # a server that has just started calls itself the leader, so prefer a leader that lists followers
-        leader_state = _leader_state_with_followers(stream.state, states)
+        leader_state = _leader_state_with_followers(state, states)
         followers = {peer.name: peer for peer in leader_state.replicas}
         members = frozenset((leader_state.leader, *followers))
-        member_states = {server: state for server, state in states.items() if server in members}
+        member_states = {server: reported for server, reported in states.items() if server in members}
 
         missing_counts = self._missing_messages(stream, members, member_states, stopping)
         following = {name for name, peer in followers.items() if _follows(peer, member_states.get(name), states_before)}
@@ -104,20 +112,26 @@ class ReplicaSync:
         if not servers_without_stream and len(distinct_numbers) <= 1:
             return {}  # all replicas have the same numbers, as nearly always
         comparison = self._samples.comparison(stream)
-        reported_replicas = {}
-        for node, _state in self._samples.reported(stream.account, stream.name):
-            server = self._samples.server_names[node]
-            if server in members:
-                reported_replicas[server] = comparison.copies[node]
+        reported_replicas = self._reported_replicas(stream, members, comparison)
         empty_replicas = {server: Copy(server, last=0, last_at=0.0, messages=0) for server in servers_without_stream}
         replicas = reported_replicas | empty_replicas
         newest = max(replicas.values(), key=lambda replica: replica.last)
-        # first the messages that only a stopping server has; a lag behind the newest replica takes precedence
+        # a replica can lack messages that only a stopping server has, or be behind the newest replica. If both are
+        # true, its count is the number of messages by which it is behind
         missing_counts = _messages_only_on_stopping(comparison, reported_replicas, stopping)
         for server, replica in replicas.items():
             if lag := comparison.lag(replica, newest):
                 missing_counts[server] = lag
         return missing_counts
+
+    def _reported_replicas(self, stream: Stream, members: frozenset[str], comparison: Comparison) -> dict[str, Copy]:
+        """Return by server name the replica of each of the ``members`` whose server has reported the stream."""
+        replicas = {}
+        for node, _state in self._samples.reported(stream.account, stream.name):
+            server = self._samples.server_names[node]
+            if server in members:
+                replicas[server] = comparison.copies[node]
+        return replicas
 
     @cached_property
     def _fully_listed_servers(self) -> frozenset[str]:
@@ -155,12 +169,19 @@ def _follows(peer: Replica, state: StreamState | None, states_before: _States | 
         return True
     if states_before is None:
         return False
-    leader_states = [earlier for server, earlier in states_before.items() if earlier.leader == server]
-    for leader_state in leader_states:
-        if any(follower.name == peer.name and follower.current for follower in leader_state.replicas):
-            return True
+    if _is_reported_current(peer.name, states_before):
+        return True
     state_before = states_before.get(peer.name)
     return state is not None and state_before is not None and state.last_sequence > state_before.last_sequence
+
+
+def _is_reported_current(server_name: str, states: _States) -> bool:
+    """Tell whether a leader lists a server as a current follower. ``states`` has the stream's state on each server."""
+    leader_states = [state for server, state in states.items() if state.leader == server]
+    for leader_state in leader_states:
+        if any(follower.name == server_name and follower.current for follower in leader_state.replicas):
+            return True
+    return False
 
 
 def _messages_only_on_stopping(
@@ -175,13 +196,20 @@ def _messages_only_on_stopping(
     if not stopping_servers or comparison.removals.is_consumed:
         return {}
     fullest = max(stopping_servers, key=counts.__getitem__)
-    # while clients write, counts differ by chance, so only a proven lack counts. That needs a second sample (`before`)
-    # that shows the writes. Otherwise any relation but "same" counts, to be on the safe side
-    is_busy = comparison.before is not None and not comparison.is_at_rest(*replicas.values())
-    risky_relations = {Relation.LACKING} if is_busy else set(Relation) - {Relation.SAME}
+    risky_relations = _relations_that_risk_loss(comparison, replicas.values())
     missing_counts = {server: counts[fullest] - count for server, count in counts.items() if server not in stopping}
     for server, missing in missing_counts.items():
         lacks_messages = missing > 0 and comparison.relation(replicas[server], replicas[fullest]) in risky_relations
         if not lacks_messages:
             return {}  # this remaining replica has the messages, so the stop loses none
     return missing_counts
+
+
+def _relations_that_risk_loss(comparison: Comparison, replicas: Collection[Copy]) -> set[Relation]:
+    """Return the results of comparing two replicas that must be taken to mean that the first one lacks messages.
+
+    While clients write, the counts of messages differ by chance, because the servers respond at different moments.
+    So if two samples show such writes, only a proven lack counts. Otherwise any difference counts, to be safe.
+    """
+    is_being_written = comparison.before is not None and not comparison.is_at_rest(*replicas)
+    return {Relation.LACKING} if is_being_written else set(Relation) - {Relation.SAME}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -160,11 +160,19 @@ def problems_of(report: Report, *, verbose: bool) -> tuple[Problem, ...]:
     all_nodes = tuple(node.name for node in report.nodes)
     problems = []
     for group in root_groups:
-        explained: list[ReportedFinding] = []
-        for root in group:
-            explained += [reported for reported in findings_by_root_id[root.id] if reported.id != root.id]
-        problems.append(_build_problem(group, tuple(explained), all_nodes, max_evidence=max_evidence))
+        explained = _explained_by(group, findings_by_root_id)
+        problems.append(_build_problem(group, explained, all_nodes, max_evidence=max_evidence))
     return tuple(problems)
+
+
+def _explained_by(
+    roots: list[ReportedFinding], findings_by_root_id: Mapping[str, Sequence[ReportedFinding]]
+) -> tuple[ReportedFinding, ...]:
+    """Return the findings that the ``roots`` have caused, without the roots themselves."""
+    explained: list[ReportedFinding] = []
+    for root in roots:
+        explained += [reported for reported in findings_by_root_id[root.id] if reported.id != root.id]
+    return tuple(explained)
 
 
 def _group_similar_roots(roots: list[ReportedFinding]) -> list[list[ReportedFinding]]:
@@ -254,15 +262,19 @@ def place_of(
         parts.append(f"on {listing(nodes, max_names)}")
     for subject in subjects:
         is_already_named = subject.kind == "node" and subject.name in nodes
-        if is_already_named:
-            continue
-        name = one_line(subject.name) if full else shorten(subject.name, 40)
-        text = f"{one_line(subject.kind)} {name}"
-        if subject.account:
-            account = one_line(subject.account) if full else shorten(subject.account)
-            text += f" of account {account}"
-        parts.append(text)
+        if not is_already_named:
+            parts.append(_describe_subject(subject, full=full))
     return "; ".join(parts)
+
+
+def _describe_subject(subject: Subject, *, full: bool) -> str:
+    """Return a text such as ``stream ORDERS of account alice``. Long names are shortened, unless ``full`` is set."""
+    name = one_line(subject.name) if full else shorten(subject.name, 40)
+    text = f"{one_line(subject.kind)} {name}"
+    if subject.account:
+        account = one_line(subject.account) if full else shorten(subject.account)
+        text += f" of account {account}"
+    return text
 
 
 def _build_problem(
@@ -291,10 +303,6 @@ def _build_problem(
     title_groups = _title_groups(roots)
     title, *cases = map(one_sentence, title_groups[:_MAX_CASES])
 
-    # a summary is repaired through the remedies of the findings that it stands for
-    summary_ids = {root.id for root in roots if root.is_summary}
-    summarised = [related for related in explained if related.cause in summary_ids]
-    findings_to_repair = [reported.finding for reported in (*roots, *summarised) if not reported.is_summary]
     return Problem(
         severity=first.severity,
         code=one_line(first.code),
@@ -305,9 +313,19 @@ def _build_problem(
         details=details,
         evidence=evidence,
         explained=explained,
-        repairs=repairs_of(findings_to_repair),
+        repairs=repairs_of(_findings_to_repair(roots, explained)),
         roots=tuple(roots),
     )
+
+
+def _findings_to_repair(roots: list[ReportedFinding], explained: tuple[ReportedFinding, ...]) -> list[Finding]:
+    """Return the findings whose remedies repair a problem. Usually these are its ``roots``.
+
+    A root that only summarises other findings is replaced by those, which are among the ``explained`` findings.
+    """
+    summary_ids = {root.id for root in roots if root.is_summary}
+    summarised = [related for related in explained if related.cause in summary_ids]
+    return [reported.finding for reported in (*roots, *summarised) if not reported.is_summary]
 
 
 def distinct_nodes(findings: Iterable[ReportedFinding]) -> tuple[str, ...]:
@@ -461,18 +479,13 @@ def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
     if shares_restart:
         # the last remedy contains the restart that all share
         last = group[-1].remedy
-        # `without_restart` is the title of an edit before that restart. Without such an edit, the last remedy's
-        # procedure does everything
-        is_whole_repair = not last.without_restart and last.procedure
-        if is_whole_repair:
+        if _is_whole_repair(last):
             return last
         costs = _distinct_costs(shared.remedy for shared in group)
         merged = replace(merged, follow_ups=last.follow_ups, costs=costs, risk=_shared_restart_risk(group))
 
     titles = [one_line(shared.action) for shared in group]
-    # a list of nodes in the title must not suggest that they may stop together
-    may_list_nodes = merged.risk is Risk.SAFE or _is_edit_before_shared_restart(merged)
-    if may_list_nodes and _have_same_parts(group, ignores_restart=shares_restart):
+    if _may_list_nodes_in_title(merged) and _have_same_parts(group, ignores_restart=shares_restart):
         # empty if the titles differ in more than "on NODE"
         title_for_all_nodes = on_all(titles)
         if title_for_all_nodes:
@@ -483,6 +496,17 @@ def _merge_remedies(group: Sequence[_SharedRemedy]) -> Remedy:
         # the other edits come before the restart, which is among the follow-ups
         return replace(merged, follow_ups=(same_for_others, *merged.follow_ups))
     return replace(merged, follow_ups=(*merged.follow_ups, same_for_others))
+
+
+def _is_whole_repair(remedy: Remedy) -> bool:
+    """Tell whether a remedy with a shared restart has a procedure that does everything, with no edit before it."""
+    title_of_edit = remedy.without_restart
+    return not title_of_edit and bool(remedy.procedure)
+
+
+def _may_list_nodes_in_title(remedy: Remedy) -> bool:
+    """Tell whether the title of a remedy may name several nodes. It must not suggest that they may stop together."""
+    return remedy.risk is Risk.SAFE or _is_edit_before_shared_restart(remedy)
 
 
 def _shared_restart_risk(group: Sequence[_SharedRemedy]) -> Risk:
@@ -604,19 +628,31 @@ def limit_commands(repairs: Iterable[Repair]) -> tuple[tuple[Repair, ...], int]:
             continue
         new_fix_commands = tuple(command for command in repair.fix_commands if command not in shown_fix_commands)
         shown_fix_commands.update(repair.fix_commands)
-        short = replace(repair, by_hand=(), fix_commands=new_fix_commands)
-        for steps_of_finding in repair.by_hand:
-            extended = replace(short, by_hand=(*short.by_hand, steps_of_finding))
-            is_first_finding = not shown_length and not short.by_hand
-            fits = is_first_finding or shown_length + extended.length <= _MAX_COMMANDS
-            if fits and not omitted_count:
-                short = extended
-            else:
-                omitted_count += 1
+        short = replace(repair, fix_commands=new_fix_commands)
+        short = replace(short, by_hand=()) if omitted_count else _with_steps_that_fit(short, shown_length)
+        omitted_count += len(repair.by_hand) - len(short.by_hand)
         shown_length += short.length
-        had_commands = repair.by_hand or repair.fix_commands
-        has_commands = short.by_hand or short.fix_commands
         # drop a repair only if the shortening has left none of its commands
-        if has_commands or not had_commands:
+        if _has_commands(short) or not _has_commands(repair):
             shown.append(short)
     return tuple(shown), omitted_count
+
+
+def _with_steps_that_fit(repair: Repair, shown_length: int) -> Repair:
+    """Return a repair with the manual steps of as many findings as fit after the ``shown_length`` earlier commands.
+
+    The steps of the very first finding are kept, however long they are.
+    """
+    short = replace(repair, by_hand=())
+    for steps_of_finding in repair.by_hand:
+        extended = replace(short, by_hand=(*short.by_hand, steps_of_finding))
+        is_first_finding = not shown_length and not short.by_hand
+        if not is_first_finding and shown_length + extended.length > _MAX_COMMANDS:
+            break
+        short = extended
+    return short
+
+
+def _has_commands(repair: Repair) -> bool:
+    """Tell whether a repair has manual steps or a `fix` command."""
+    return bool(repair.by_hand or repair.fix_commands)

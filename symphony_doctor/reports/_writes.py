@@ -43,11 +43,10 @@ class Writes(Struct, frozen=True):
 
 
 def writes_of(report: Report) -> Writes:
-    """Return what the report can state about the writes of clients. The first case that applies decides.
+    """Return what the report can state about the writes of clients.
 
-    Writes fail if a stream is stopped: it has no leader or no majority. They may fail if a finding suggests it. They
-    are unknown if a finding could block them, if no stream is known to be writable, or if the diagnosis is incomplete.
-    Otherwise they work, but only for the writable streams: those whose leader confirms a majority.
+    Writes fail if a stream is stopped, which means that it has no leader or no majority, and some finding shows a
+    fault. Without a finding, a missing leader is only an election or a new stream, and the stream is not counted.
     """
     # clients do not write to mirrors
     streams = [stream for stream in report.overview.streams if not stream.is_mirror]
@@ -59,29 +58,47 @@ def writes_of(report: Report) -> Writes:
             writable.append(stream)
         elif _is_stopped(stream, report.overview.nodes):
             stopped.append(stream)
-
-    # without a finding, a missing leader is an election or a new stream
     if stopped and faults:
-        if len(stopped) == len(streams):
-            return Writes(WriteOutcome.FAILS, "clients cannot write")
-        has_unknown_streams = len(stopped) + len(writable) < len(streams)
-        bound = "at least " if has_unknown_streams else ""
-        text = f"clients cannot write to {bound}{plural(len(stopped), 'stream')}"
-        return Writes(WriteOutcome.FAILS, text, tuple(stopped))
+        return _failing_writes(stopped, len(writable), len(streams))
+    return _writes_without_stopped_streams(report, faults, writable, len(streams))
 
-    down_nodes = {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
-    # faults that can fail a write although its stream has a leader, such as a full disk
-    blockers = _possible_blockers(faults, down_nodes)
+
+def _failing_writes(stopped: list[Placement], writable_count: int, stream_count: int) -> Writes:
+    """Return the statement that clients cannot write at all, or cannot write to the ``stopped`` streams."""
+    if len(stopped) == stream_count:
+        return Writes(WriteOutcome.FAILS, "clients cannot write")
+    has_unknown_streams = len(stopped) + writable_count < stream_count
+    bound = "at least " if has_unknown_streams else ""
+    text = f"clients cannot write to {bound}{plural(len(stopped), 'stream')}"
+    return Writes(WriteOutcome.FAILS, text, tuple(stopped))
+
+
+def _writes_without_stopped_streams(
+    report: Report, faults: list[ReportedFinding], writable: list[Placement], stream_count: int
+) -> Writes:
+    """Return whether writes may fail, are unknown or work, in a cluster in which no stream is known to be stopped.
+
+    A blocker is a fault that can fail a write although the stream has a leader, such as a full disk. The report says
+    that writes work only if there is no blocker, and only of the ``writable`` streams, whose leader has a majority.
+    """
+    blockers = _possible_blockers(faults, _down_node_names(report))
     if any(map(_is_sign_of_failure, blockers)):
         clients = "some clients" if writable else "clients"
         return Writes(WriteOutcome.MAY_FAIL, f"{clients} may be unable to write")
-    # the user has selected only some checks, or not all checks have finished
-    is_incomplete = report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED)
-    if blockers or not writable or is_incomplete:
+    if blockers or not writable or _is_incomplete(report):
         return Writes(WriteOutcome.UNKNOWN)
-    if len(writable) == len(streams) and not report.overview.may_lack_streams:
+    if len(writable) == stream_count and not report.overview.may_lack_streams:
         return Writes(WriteOutcome.WORKS, "clients can write")
     return _works_in_part(writable)
+
+
+def _down_node_names(report: Report) -> set[str]:
+    return {node.name for node in report.overview.nodes if node.state is NodeState.DOWN}
+
+
+def _is_incomplete(report: Report) -> bool:
+    """Tell whether the user has selected only some checks, the run was interrupted, or a check has crashed."""
+    return bool(report.is_narrowed or report.is_interrupted or report.results_of(Status.CRASHED))
 
 
 def _works_in_part(writable: list[Placement]) -> Writes:

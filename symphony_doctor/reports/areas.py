@@ -20,7 +20,7 @@ from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.offers import node_options
 from symphony_doctor.model.overview import NodeState
 from symphony_doctor.model.report import CheckResult, Report, ReportedFinding, Status
-from symphony_doctor.reports._area_facts import Count, degraded_streams, fact_of
+from symphony_doctor.reports._area_facts import Count, Fact, degraded_streams, fact_of
 from symphony_doctor.reports._coverage import counts
 from symphony_doctor.reports._words import listing, plural
 
@@ -95,31 +95,47 @@ def areas_of(report: Report) -> tuple[Area, ...]:
 
 
 def _load_balancer_row(area: Area, results: list[CheckResult]) -> Area:
-    """Correct the row of the load balancer, so that it passes only for the protocols that were tried through it.
+    """Correct the overview row of the load balancer, so that it passes only for the protocols that were tried.
 
-    A correct configuration file is not enough, because the load balancer may not have loaded it.
+    A correct configuration file is not enough, because the load balancer may not have loaded it. ``area`` is the row so
+    far, and ``results`` are those of its checks.
     """
     if area.state in {AreaState.WARNING, AreaState.FAILED}:
         return area
-    # the checks that connect through the load balancer; `_CONNECTIONS` has the protocol of each
-    connection_checks = [result for result in results if result.code in _CONNECTIONS]
-    working = [_CONNECTIONS[result.code] for result in connection_checks if result.status is Status.PASSED]
-    untried = [result for result in connection_checks if result.status is Status.SKIPPED]
-    if not untried:
-        is_working = working and area.state is AreaState.PASSED
-        return replace(area, text=f"it forwards {listing(working)}") if is_working else area
-    if not working:
+    working = _protocols_of(_connection_checks(results, Status.PASSED))
+    untried = _connection_checks(results, Status.SKIPPED)
+    if working and untried:
+        return _partly_tried_load_balancer_row(area, working, untried)
+    if untried:
         return _untried_load_balancer_row(area, results, untried)
+    if working and area.state is AreaState.PASSED:
+        return replace(area, text=f"it forwards {listing(working)}")
+    return area
 
-    # some protocols work, and others were not tried. The row passes only if the user merely gave nothing to try them
-    # with
+
+def _connection_checks(results: list[CheckResult], status: Status) -> list[CheckResult]:
+    """Return the results with this ``status`` of the checks that connect through the load balancer."""
+    return [result for result in results if result.code in _CONNECTIONS and result.status is status]
+
+
+def _protocols_of(connection_checks: list[CheckResult]) -> list[str]:
+    """Return the protocol that each of these checks uses to connect through the load balancer."""
+    return [_CONNECTIONS[result.code] for result in connection_checks]
+
+
+def _partly_tried_load_balancer_row(area: Area, working: list[str], untried: list[CheckResult]) -> Area:
+    """Return the row of a load balancer through which the ``working`` protocols work, while others were not tried.
+
+    The row passes only if the ``untried`` checks were skipped because the user gave them nothing to try. If a failure
+    has prevented one of them, the row is skipped and gives the reason.
+    """
     verb = "works" if len(working) == 1 else "work"
     working_text = f"{listing(working)} {verb}"
     prevented = [result for result in untried if _was_prevented(result)]
     if prevented or area.state is AreaState.SKIPPED:
         reason = main_reason(prevented) if prevented else area.text
         return Area(area.name, AreaState.SKIPPED, f"{working_text}; {reason}")
-    untried_protocols = [_CONNECTIONS[result.code] for result in untried]
+    untried_protocols = _protocols_of(untried)
     verb = "was" if len(untried_protocols) == 1 else "were"
     return Area(area.name, AreaState.PASSED, f"{working_text}; {listing(untried_protocols)} {verb} not tried")
 
@@ -132,21 +148,32 @@ def _untried_load_balancer_row(area: Area, results: list[CheckResult], untried: 
     address to try.
     """
     was_nothing_requested = all(map(_was_not_requested, untried))
-    # LB001 reads the load balancer's file, so it shows whether one was given. Closed connections are read in any case
-    file_checks = [result for result in results if result.code == "LB001"]
-    is_file_not_given = any(result.status is Status.SKIPPED and is_optional(result) for result in file_checks)
-    is_not_given = was_nothing_requested and is_file_not_given
+    is_not_given = was_nothing_requested and _is_file_not_given(results)
     if area.state is AreaState.SKIPPED and was_nothing_requested:
         # the row already says why it is skipped
         return replace(area, is_optional=area.is_optional or is_not_given)
 
-    # prefer a real failure as the reason, over input that was not given
+    # a failure that prevented a connection is a better reason than an option that the user left out
     prevented = [result for result in untried if _was_prevented(result)]
     text = f"not tried: {main_reason(prevented or untried[:1])}"
-    is_file_correct = area.state is AreaState.PASSED and any(result.status is Status.PASSED for result in file_checks)
-    if is_file_correct:
+    if area.state is AreaState.PASSED and _has_file_passed(results):
         text = f"file is correct; {text}"
     return Area(area.name, AreaState.SKIPPED, text, is_optional=is_not_given)
+
+
+def _file_checks(results: list[CheckResult]) -> list[CheckResult]:
+    """Return the result of the check that reads the load balancer's configuration file, if it is among ``results``."""
+    return [result for result in results if result.code == "LB001"]
+
+
+def _is_file_not_given(results: list[CheckResult]) -> bool:
+    """Tell whether the check of the load balancer's file was skipped because the user gave no file."""
+    return any(result.status is Status.SKIPPED and is_optional(result) for result in _file_checks(results))
+
+
+def _has_file_passed(results: list[CheckResult]) -> bool:
+    """Tell whether the check of the load balancer's file has run and found no fault."""
+    return any(result.status is Status.PASSED for result in _file_checks(results))
 
 
 def _was_prevented(result: CheckResult) -> bool:
@@ -185,18 +212,21 @@ def is_optional(result: CheckResult) -> bool:
 def _area_row(
     name: str, results: list[CheckResult], findings: list[ReportedFinding], report: Report, down: frozenset[str]
 ) -> Area:
-    """Return the row of an area from its findings, or else from the results of its checks.
+    """Return the overview row of an area such as "Streams": from its findings, or else from its checks' results."""
+    if findings:
+        return _area_with_findings(name, findings, report, down)
+    crashed = [result for result in results if result.status is Status.CRASHED]
+    if crashed:
+        return Area(name, AreaState.FAILED, f"{plural(len(crashed), 'check')} crashed")
+    return _area_without_findings(name, results, report, down)
 
-    An area fails if it has an error and a root cause, or a crashed check. Mere symptoms make it a warning.
 
-    An area is a row of the report's overview, such as "Streams". A symptom is a finding that another one explains.
+def _area_with_findings(name: str, findings: list[ReportedFinding], report: Report, down: frozenset[str]) -> Area:
+    """Return the overview row of an area that has findings. ``down`` are the nodes that are down.
+
+    The area fails if it has an error and a root cause. If all its findings are only symptoms of faults in other areas,
+    it gets a warning.
     """
-    if not findings:
-        crashed = [result for result in results if result.status is Status.CRASHED]
-        if crashed:
-            return Area(name, AreaState.FAILED, f"{plural(len(crashed), 'check')} crashed")
-        return _area_without_findings(name, results, report, down)
-
     has_error = any(reported.severity > Severity.WARNING for reported in findings)
     has_root_cause = any(reported.cause is None for reported in findings)
     state = AreaState.FAILED if has_error and has_root_cause else AreaState.WARNING
@@ -205,7 +235,7 @@ def _area_row(
         degraded = degraded_streams(report.overview)
         if degraded:
             return Area(name, state, degraded.text, count=degraded.count)
-    # only this row says how it is known that a node is down; any other row repeats a finding
+    # most rows only repeat the title of a finding. The row for one node that is down adds how that is known
     explains_down_node = name == "Nodes" and len(down) == 1
     return Area(name, state, _finding_text(name, findings, report), is_repetition=not explains_down_node)
 
@@ -214,36 +244,51 @@ def _area_without_findings(name: str, results: list[CheckResult], report: Report
     """Return the overview row of an area without findings, such as "Streams". ``down`` are the nodes that are down.
 
     The row shows the first that applies: the number of muted findings; a fact that was seen, such as "35 streams, all
-    healthy"; why all or some of its checks were skipped; or that it has passed.
+    healthy"; or what became of its checks.
     """
     muted_count = sum(area_of(muted.code) == name for muted in report.muted)
     if muted_count:
         return Area(name, AreaState.SKIPPED, f"{plural(muted_count, 'finding')} muted")
     skipped = [result for result in results if result.status is Status.SKIPPED]
-    # a check is optional if it needs something that was not given, such as a load balancer's configuration
-    needed = [result for result in skipped if not is_optional(result)]
-    # the report already explains the checks that were skipped for a node that is down
-    unexplained = [result for result in needed if not is_skipped_for(result, down)]
-
     # if the user has selected the checks, a fact about the area would hide that one of them was skipped
     fact = None if report.is_narrowed and skipped else fact_of(name, report)
     if fact is not None:
-        # these checks lack evidence that was requested, so even a complete fact does not pass
-        unproven = [result for result in unexplained if result.unproven]
-        if fact.is_complete and unproven:
-            return Area(
-                name, AreaState.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}", count=fact.count
-            )
-        state = AreaState.PASSED if fact.is_complete else AreaState.SKIPPED
-        return Area(name, state, fact.text, count=fact.count)
-
-    # a skipped check can still have passed on some nodes
-    was_nothing_checked = len(skipped) == len(results) and not any(result.passed_on for result in skipped)
-    if was_nothing_checked:
-        return Area(name, AreaState.SKIPPED, f"not checked: {main_reason(skipped)}", is_optional=not needed)
-    if needed:
-        return Area(name, AreaState.SKIPPED, f"partly checked: {main_reason(unexplained or needed)}")
+        return _area_with_fact(name, fact, _unexplained_skips(skipped, down))
+    if _was_nothing_checked(results, skipped):
+        return Area(
+            name, AreaState.SKIPPED, f"not checked: {main_reason(skipped)}", is_optional=not _without_optional(skipped)
+        )
+    if needed := _without_optional(skipped):
+        reason = main_reason(_unexplained_skips(skipped, down) or needed)
+        return Area(name, AreaState.SKIPPED, f"partly checked: {reason}")
     return Area(name, AreaState.PASSED, "no new problem" if report.since else "no problem found")
+
+
+def _without_optional(skipped: list[CheckResult]) -> list[CheckResult]:
+    """Return the ``skipped`` checks that are not optional. An optional one needs, say, a load balancer's file."""
+    return [result for result in skipped if not is_optional(result)]
+
+
+def _unexplained_skips(skipped: list[CheckResult], down: frozenset[str]) -> list[CheckResult]:
+    """Return the ``skipped`` checks that are neither optional, nor skipped only because the nodes ``down`` are down."""
+    return [result for result in _without_optional(skipped) if not is_skipped_for(result, down)]
+
+
+def _was_nothing_checked(results: list[CheckResult], skipped: list[CheckResult]) -> bool:
+    """Tell whether all checks of an area were skipped, and none of them has passed on even one node."""
+    return len(skipped) == len(results) and not any(result.passed_on for result in skipped)
+
+
+def _area_with_fact(name: str, fact: Fact, skipped: list[CheckResult]) -> Area:
+    """Return the overview row that states a fact, such as "35 streams, all healthy".
+
+    The row passes only if the fact is complete, and no ``skipped`` check lacks evidence that the user asked to read.
+    """
+    unproven = [result for result in skipped if result.unproven]
+    if fact.is_complete and unproven:
+        return Area(name, AreaState.SKIPPED, f"{fact.text}; partly checked: {main_reason(unproven)}", count=fact.count)
+    state = AreaState.PASSED if fact.is_complete else AreaState.SKIPPED
+    return Area(name, state, fact.text, count=fact.count)
 
 
 def merge_skipped(areas: Iterable[Area]) -> list[Area]:
@@ -286,23 +331,25 @@ def _reason_without_node(missing: Missing) -> str:
 
 
 def _finding_text(name: str, findings: list[ReportedFinding], report: Report) -> str:
-    """Return the text of an area with findings: the title of the main finding, and the number of the others.
+    """Return the text of an overview row with findings: the title of the main finding, and the number of the others.
 
-    The main finding is the first root cause, or else the worst symptom. Nodes that are down take precedence.
-
-    An area is a row of the report's overview, such as "Nodes". A symptom is a finding that another one, its ``cause``,
-    explains.
+    If nodes are down, the row "Nodes" says that instead.
     """
     down = down_nodes(report)
     if name == "Nodes" and down:
         return _down_nodes_text(report, down)
-    roots = [reported for reported in findings if reported.cause is None]
-    main = roots[0] if roots else max(findings, key=lambda reported: reported.severity)
+    main = _main_finding(findings)
     # the title of a summary already stands for its related findings
     summarised_count = sum(reported.cause == main.id for reported in findings) if main.is_summary else 0
     other_count = len(findings) - summarised_count - 1
     title = one_line(main.finding.title)
     return f"{title}. {plural(other_count, 'other finding')}" if other_count else title
+
+
+def _main_finding(findings: list[ReportedFinding]) -> ReportedFinding:
+    """Return the first finding that is a root cause. If other findings explain them all, return the most severe one."""
+    roots = [reported for reported in findings if reported.cause is None]
+    return roots[0] if roots else max(findings, key=lambda reported: reported.severity)
 
 
 def _down_nodes_text(report: Report, down: frozenset[str]) -> str:

@@ -11,7 +11,7 @@ from msgspec import Struct
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.reports._words import ascii_only, listing, plural
-from symphony_doctor.reports.json_v1 import FindingV1, ReportV1
+from symphony_doctor.reports.json_v1 import FindingV1, ReportV1, SubjectV1
 
 SCHEMA: Final = "symphony-doctor/compare/v1"
 
@@ -42,8 +42,8 @@ def compare(before: ReportV1, after: ReportV1) -> Comparison:
 
     Findings are matched by ID, which is the same for the same problem in every run. Summaries are ignored.
     """
-    current_by_id = {finding.id: finding for finding in after.findings if not finding.is_summary}
-    earlier_findings = [finding for finding in (*before.findings, *before.muted) if not finding.is_summary]
+    current_by_id = {finding.id: finding for finding in _without_summaries(after.findings)}
+    earlier_findings = _without_summaries((*before.findings, *before.muted))
     earlier_by_id = _by_current_id(earlier_findings, (*current_by_id.values(), *after.muted))
 
     new = []
@@ -58,9 +58,7 @@ def compare(before: ReportV1, after: ReportV1) -> Comparison:
         else:
             changed.append((earlier, current))
 
-    # a finding that is muted now still exists
-    existing_ids = current_by_id.keys() | {finding.id for finding in after.muted}
-    absent = [finding for finding_id, finding in earlier_by_id.items() if finding_id not in existing_ids]
+    absent = _absent_from(after, earlier_by_id)
     # only a check that ran again shows that its finding is gone
     checked_codes = _completed_check_codes(after)
     return Comparison(
@@ -73,6 +71,17 @@ def compare(before: ReportV1, after: ReportV1) -> Comparison:
     )
 
 
+def _without_summaries(findings: Iterable[FindingV1]) -> list[FindingV1]:
+    """Return the findings except those that only stand for several others."""
+    return [finding for finding in findings if not finding.is_summary]
+
+
+def _absent_from(report: ReportV1, earlier_by_id: dict[str, FindingV1]) -> list[FindingV1]:
+    """Return the earlier findings that a report no longer has. A finding that is muted in the report still exists."""
+    existing_ids = {finding.id for finding in (*_without_summaries(report.findings), *report.muted)}
+    return [finding for finding_id, finding in earlier_by_id.items() if finding_id not in existing_ids]
+
+
 def _completed_check_codes(report: ReportV1) -> set[str]:
     return {check.code for check in report.checks if check.status in {"passed", "failed"}}
 
@@ -80,21 +89,27 @@ def _completed_check_codes(report: ReportV1) -> set[str]:
 def _by_current_id(earlier: Iterable[FindingV1], current: Iterable[FindingV1]) -> dict[str, FindingV1]:
     """Return the earlier findings by the IDs that they have in the current report.
 
-    A current finding can name former subjects, under which the same fault was reported. If the earlier report has a
-    finding for each of them, the worst of these takes the current ID, and the others are dropped.
+    One current finding can replace several earlier ones, for example when the findings about three pods are merged
+    into one about their shared file. The worst of those then takes the current ID, and the others are dropped.
     """
     earlier_by_id = {finding.id: finding for finding in earlier}
     earlier_by_subject = {(finding.code, finding.subject): finding for finding in earlier_by_id.values()}
     for finding in current:
         if finding.id in earlier_by_id or not finding.former_subjects:
             continue
-        former_keys = [(finding.code, subject) for subject in finding.former_subjects]
-        if all(key in earlier_by_subject for key in former_keys):
-            predecessors = [earlier_by_subject[key] for key in former_keys]
+        if predecessors := _predecessors(finding, earlier_by_subject):
             for predecessor in predecessors:
                 earlier_by_id.pop(predecessor.id, None)
             earlier_by_id[finding.id] = max(predecessors, key=severity_of)
     return earlier_by_id
+
+
+def _predecessors(finding: FindingV1, earlier_by_subject: dict[tuple[str, SubjectV1], FindingV1]) -> list[FindingV1]:
+    """Return the earlier finding of the same check for each former subject of a finding; none if one is missing."""
+    former_keys = [(finding.code, subject) for subject in finding.former_subjects]
+    if not all(key in earlier_by_subject for key in former_keys):
+        return []
+    return [earlier_by_subject[key] for key in former_keys]
 
 
 def list_comparison(before: ReportV1, after: ReportV1, comparison: Comparison) -> str:

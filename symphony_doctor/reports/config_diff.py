@@ -60,16 +60,24 @@ def unread_file_lines(cluster: Cluster, *, asked: bool = False) -> Iterator[str]
     With ``asked``, omit the files that the user did not ask to read.
     """
     for node in cluster.nodes:
-        for file in FILES:
-            config = _config_of(node, file)
-            if isinstance(config, Missing) and not (asked and config.state is State.NOT_ASKED):
-                yield f"{node.name}: {config.why}"
-        # the file was read, but some of its settings could not be resolved
-        if isinstance(node.nats_config, Seen) and node.nats_config.value.unknown:
-            yield f"{node.name}: {node.nats_config.value.unresolved.why}"
+        for reason in _why_not_compared(node, only_requested=asked):
+            yield f"{node.name}: {reason}"
     for file in FILES:
         if not _are_secrets_comparable(cluster, file):
             yield f"{file}: secrets were not compared, because the bundles do not have the same operator seed"
+
+
+def _why_not_compared(node: Node, *, only_requested: bool) -> Iterator[str]:
+    """Yield why each file of a node was not read, and why some settings in its nats.config could not be resolved.
+
+    With ``only_requested``, omit the files that the user did not ask to read.
+    """
+    for file in FILES:
+        config = _config_of(node, file)
+        if isinstance(config, Missing) and not (only_requested and config.state is State.NOT_ASKED):
+            yield config.why
+    if isinstance(node.nats_config, Seen) and node.nats_config.value.unknown:
+        yield node.nats_config.value.unresolved.why
 
 
 def list_differences(cluster: Cluster, differences_by_file: dict[str, tuple[Difference, ...]]) -> str:

@@ -68,12 +68,16 @@ def effects_of(episode: Episode) -> list[str]:
     for scope, label in labels.items():
         seconds = episode.seconds_of(scope)
         if seconds >= 1:
-            is_ongoing = any(outage.is_open for outage in episode.outages if outage.scope is scope)
-            bound = "at least " if is_ongoing else ""
+            bound = "at least " if _is_still_going_on(episode, scope) else ""
             effects.append(f"{label} for {bound}{duration(seconds)}")
     if episode.absences and not effects:
         effects.append("no outage in the logs" if episode.is_open else "no outage")
     return effects
+
+
+def _is_still_going_on(episode: Episode, scope: Scope) -> bool:
+    """Tell whether an episode has an outage of this ``scope`` that has not ended yet."""
+    return any(outage.is_open for outage in episode.outages if outage.scope is scope)
 
 
 def episode_words(episode: Episode) -> str:
@@ -160,6 +164,16 @@ def summary_words(timeline: Timeline) -> str:
     whole_period = (timeline.since, timeline.until)
     if all(whole_period in timeline.gaps(lane) for lane in timeline.lanes):
         return "No log covers this period"
+    if counts := _count_incidents(timeline):
+        return counts
+    if timeline.absent:
+        return ""
+    has_gaps = any(timeline.gaps(lane) for lane in timeline.lanes)
+    return "No outage and no unplanned stop" + (" in the logs that were read" if has_gaps else "")
+
+
+def _count_incidents(timeline: Timeline) -> str:
+    """Return a text such as ``1 outage, 2 unplanned stops``; an empty string if the timeline has neither."""
     outage_count = sum(bool(episode.outages) for episode in timeline.episodes)
     events = chain.from_iterable(episode.events for episode in timeline.episodes)
     stop_count = sum(event.kind in UNPLANNED for event in events)
@@ -168,10 +182,7 @@ def summary_words(timeline: Timeline) -> str:
         counts.append(plural(outage_count, "outage"))
     if stop_count:
         counts.append(plural(stop_count, "unplanned stop"))
-    if counts or timeline.absent:
-        return ", ".join(counts)
-    has_gaps = any(timeline.gaps(lane) for lane in timeline.lanes)
-    return "No outage and no unplanned stop" + (" in the logs that were read" if has_gaps else "")
+    return ", ".join(counts)
 
 
 def absent_words(timeline: Timeline) -> str:

@@ -25,7 +25,11 @@ def stopping_lines(prediction: Stopping, size: int) -> Iterator[str]:
         return
     answer = "Unknown" if prediction.is_safe else "No"
     yield f"{answer}: do not stop {listing(prediction.nodes)} now."
-    # a refusal either lists items, such as streams, or is a single sentence
+    yield from _refusal_lines(prediction)
+
+
+def _refusal_lines(prediction: Stopping) -> Iterator[str]:
+    """Yield the reasons not to stop the nodes. Each is either a list of items, such as streams, or one sentence."""
     for refusal in objections(prediction):
         if refusal.items:
             yield f"- {refusal.text}:"

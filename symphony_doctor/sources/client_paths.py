@@ -66,25 +66,26 @@ class Walker:
             return tuple(await asyncio.gather(*map(self._walk, targets)))
 
     async def _walk(self, target: Target) -> ClientPath:
-        """Test one address, and return how far a client gets.
-
-        A public address is tried several times, because a load balancer may send only some connections to a broken
-        node. The result is then the most informative attempt, with the number of failures.
-        """
+        """Test one address in the way that a client would connect to it, and return how far the client gets."""
         path = _new_path(target)
         # it is known beforehand why the address cannot be tested
         if target.obstacle is not None:
             return replace(path, failure=target.obstacle)
         earlier_greeting = self._greetings.get(target.endpoint.authority)
-        # a server advertises this address. An earlier greeting counts, unless it came through SSH, which clients cannot
-        # use
+        # if this run has already connected to an address that a server advertises, it needs no second test. A
+        # connection through SSH does not count, because clients cannot use that way
         if target.source is PathSource.ADVERTISED and earlier_greeting and not _is_blocked(target):
-            # this run has already connected to the address in the way that clients do
             return replace(path, stage=Stage.GREETING, greeting=earlier_greeting)
         deadline = Deadline.after(self._seconds)
-        if not path.is_public:
-            return await self._attempt(target, deadline)
+        if path.is_public:
+            return await self._attempt_repeatedly(target, deadline)
+        return await self._attempt(target, deadline)
 
+    async def _attempt_repeatedly(self, target: Target, deadline: Deadline) -> ClientPath:
+        """Try a public address several times, and return the most informative attempt, with the number of failures.
+
+        One attempt is not enough, because a load balancer may send only some connections to a broken node.
+        """
         attempts = list(await asyncio.gather(*(self._attempt(target, deadline) for _ in range(ATTEMPTS))))
         if not any(map(_has_failed, attempts)):
             # the attempts do not verify the certificate or log in; that is done once, if all have succeeded
@@ -103,25 +104,18 @@ class Walker:
         The certificate is not verified here, because a server logs each handshake that a client rejects.
         """
         visited = {target.endpoint}
-        # neither context verifies. The first has no client certificate, like the browsers that use a node's WebSocket
-        # port
+        # a node's own WebSocket port is tried without a client certificate, because browsers do not have one either
         context = presented.unverified_context(None) if target.source is PathSource.NODE else self._unverified
         while True:
             channel = self._channel(target, context)
             path = await self._open(target, channel, deadline)
             channel.close()
-            # browsers follow no redirect of a WebSocket
-            is_redirect = path.protocol is Protocol.HTTP and path.status in REDIRECTS
-            if not is_redirect or channel.response is None:
-                return path
-            destination = _redirect_destination(path.url, channel.response.headers.get("location"))
+            destination = _redirected_to(path, channel)
             if destination is None:
                 return path
             if destination in visited:
                 return replace(path, is_redirect_loop=True)
-            is_same_service = destination.host == path.host and destination.protocol == path.protocol
-            leads_to_login_page = destination.path != target.endpoint.path
-            if not is_same_service or leads_to_login_page or len(visited) > MAX_REDIRECTS:
+            if not _is_same_page(destination, path, target) or len(visited) > MAX_REDIRECTS:
                 return path
             visited.add(destination)
             target = replace(target, endpoint=destination)
@@ -134,16 +128,12 @@ class Walker:
 
         A path is one way on which clients reach the cluster. The first connection did not verify the certificate.
         """
-        certificate = path.certificate.value if isinstance(path.certificate, Seen) else None
         # a login is possible only if a NATS server has greeted on this path
         user = self._user if path.greeting is not None else None
-        has_tls = certificate is not None
-        if certificate is not None and not certificate.is_valid_for(path.host):
-            return path  # the verification would fail for a reason that is already known
-        # a failed verification on the NATS port would put an error in the server's log, so do it there only for a login
-        is_worth_verifying = has_tls and path.protocol is not Protocol.NATS
-        if user is None and not is_worth_verifying:
+        if not _is_worth_second_connection(path, can_log_in=user is not None):
             return path
+
+        has_tls = isinstance(path.certificate, Seen)
 
         endpoint_after_redirects = parse_endpoint(path.url) or target.endpoint
         context = self._verifying if has_tls else self._unverified
@@ -151,22 +141,32 @@ class Walker:
         channel = self._channel(replace(target, endpoint=endpoint_after_redirects), context)
         try:
             await channel.open(deadline)
-            # send credentials only to a node of this cluster, and only with the protection that was seen before
-            is_node = channel.info is not None and self._is_node(channel.info.server_id)
-            has_same_protection = (channel.tls is not None) == has_tls
-            if user is None or not is_node or not has_same_protection:
+            if not self._may_send_credentials(channel, had_tls=has_tls) or user is None:
                 return path
             await channel.log_in(user, deadline)
         except PathError as error:
-            if isinstance(error.__cause__, ssl.SSLCertVerificationError):
-                return replace(path, distrust=error.missing, has_given_ca=self._tls.authority is not None)
-            if error.stage is Stage.LOGIN:
-                return replace(path, stage=error.stage, failure=error.missing)
-            return path  # the other attempts have passed the earlier stages
+            return self._with_failure_of_second_connection(path, error)
         finally:
             channel.close()
         # the last stage without a failure: the login has succeeded
         return replace(path, stage=Stage.LOGIN)
+
+    def _may_send_credentials(self, channel: Channel, *, had_tls: bool) -> bool:
+        """Tell whether an open channel leads to a node of this cluster, and uses TLS just as the first one did."""
+        is_node = channel.info is not None and self._is_node(channel.info.server_id)
+        has_tls = channel.tls is not None
+        return is_node and has_tls == had_tls
+
+    def _with_failure_of_second_connection(self, path: ClientPath, error: PathError) -> ClientPath:
+        """Record in a path that its certificate is not trusted, or that the login has failed.
+
+        Any other error is ignored, because the first connections have already passed those stages.
+        """
+        if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+            return replace(path, distrust=error.missing, has_given_ca=self._tls.authority is not None)
+        if error.stage is Stage.LOGIN:
+            return replace(path, stage=error.stage, failure=error.missing)
+        return path
 
     def _channel(self, target: Target, context: ssl.SSLContext) -> Channel:
         """Return an unopened connection to a target, with the headers that a browser on its page would send."""
@@ -243,6 +243,32 @@ class Walker:
     @cached_property
     def _verifying(self) -> ssl.SSLContext:
         return public_context(self._tls)
+
+
+def _redirected_to(path: ClientPath, channel: Channel) -> Endpoint | None:
+    """Return where an HTTP response redirects to; else ``None``. Browsers do not follow the redirect of a WebSocket."""
+    is_redirect = path.protocol is Protocol.HTTP and path.status in REDIRECTS
+    if not is_redirect or channel.response is None:
+        return None
+    return _redirect_destination(path.url, channel.response.headers.get("location"))
+
+
+def _is_same_page(destination: Endpoint, path: ClientPath, target: Target) -> bool:
+    """Tell whether a redirect keeps the host, the protocol and the URL path. One to a login page does not."""
+    is_same_service = destination.host == path.host and destination.protocol == path.protocol
+    return is_same_service and destination.path == target.endpoint.path
+
+
+def _is_worth_second_connection(path: ClientPath, *, can_log_in: bool) -> bool:
+    """Tell whether a second connection, which verifies the certificate and logs in, could show anything new.
+
+    A failed verification on the NATS port puts an error in the server's log, so it is risked there only for a login.
+    """
+    if not isinstance(path.certificate, Seen):
+        return can_log_in  # there is no certificate to verify
+    if not path.certificate.value.is_valid_for(path.host):
+        return False  # the verification would fail for a reason that is already known
+    return can_log_in or path.protocol is not Protocol.NATS
 
 
 def _server_ids(node: Node) -> set[str]:

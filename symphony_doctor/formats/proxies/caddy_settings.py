@@ -59,32 +59,46 @@ def _after_header_directive(
 ) -> list[Policies]:
     """Return the policy headers of a response after a ``header`` or ``header_down`` directive has changed them.
 
-    A field with the prefix ``+`` adds a header, and one with ``?`` sets a default. Any other replaces the headers.
-
-    ``headers`` are the Content-Security-Policy headers so far. A matcher before the field limits the directive to some
-    requests: it is a path, `*` for all, or the `@name` of a condition.
+    ``headers`` are the Content-Security-Policy headers so far. The directive can begin with a matcher, which limits it
+    to some requests: a path, `*` for all, or the `@name` of a condition.
     """
     matcher = directive.first_argument if directive.first_argument.startswith(("/", "@", "*")) else ""
     if matcher.startswith("/") and matcher not in {"/", "/*"}:
         return headers  # the directive is for other paths than the start page
-    inline_words = directive.words[2:] if matcher else directive.words[1:]
+    for field in _policy_fields(directive, has_matcher=bool(matcher)):
+        where = f"{file}:{field.number}"
+        is_search_and_replace = len(field.words[1:]) > 1
+        if matcher.startswith("@") or is_search_and_replace:
+            # the result depends on the request or on the response, so the file alone does not show it
+            headers = [*headers, content_policy.unknown(where, "a condition")]
+        else:
+            headers = _after_field(headers, field, directive.name, where, redact)
+    return headers
+
+
+def _policy_fields(directive: Line, *, has_matcher: bool) -> Iterator[Line]:
+    """Yield the fields about the Content-Security-Policy header, on the line of a directive and in its block."""
+    inline_words = directive.words[2:] if has_matcher else directive.words[1:]
     for field in (Line(inline_words, directive.number), *(directive.block or ())):
         header_name = field.name.lstrip("+-?>").removesuffix(":").lower()
-        if header_name != HEADER:
-            continue
-        where = f"{file}:{field.number}"
-        values = field.words[1:]
-        # two values are a search and a replacement. Their result is unknown, like that of a named matcher
-        is_conditional = matcher.startswith("@") or len(values) > 1
-        is_unneeded_default = field.name.startswith("?") and bool(headers)
-        if is_conditional:
-            headers = [*headers, content_policy.unknown(where, "a condition")]
-        elif not is_unneeded_default:
-            new_headers = [content_policy.parse(value, where, redact) for value in values]
-            # `header` writes before the proxy does, so `header_down` adds a second header
-            adds = field.name.startswith("+") or directive.name == "header_down"
-            headers = [*headers, *new_headers] if adds else new_headers
-    return headers
+        if header_name == HEADER:
+            yield field
+
+
+def _after_field(
+    headers: list[Policies], field: Line, directive_name: str, where: str, redact: Callable[[str], str]
+) -> list[Policies]:
+    """Return the policy ``headers`` after one field of a ``header`` or ``header_down`` directive has changed them.
+
+    A field with the prefix ``+`` adds a header. One with ``?`` sets a default, which applies only if there is no header
+    yet. Any other field replaces the headers.
+    """
+    if field.name.startswith("?") and headers:
+        return headers
+    new_headers = [content_policy.parse(value, where, redact) for value in field.words[1:]]
+    # Caddy applies `header` before the proxy runs, so a header from `header_down` comes in addition
+    is_added = field.name.startswith("+") or directive_name == "header_down"
+    return [*headers, *new_headers] if is_added else new_headers
 
 
 def _options(proxy: Line) -> Iterator[Line]:

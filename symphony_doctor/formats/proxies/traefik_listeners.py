@@ -27,19 +27,24 @@ class EntryPoint(Struct, frozen=True):
 
 def entry_points(options: Iterable[str]) -> dict[str, EntryPoint]:
     """Return the entry points that options such as ``--entrypoints.web.address=:80`` define, by lower-case name."""
+    points = {}
+    for name, settings in _settings_by_entry_point(options).items():
+        address = bind_address(settings["address"].removesuffix("/tcp")) if "address" in settings else None
+        if address is not None:
+            has_tls = any(key.startswith("http.tls") and value != "false" for key, value in settings.items())
+            points[name] = EntryPoint(*address, tls=has_tls, is_default=settings.get("asdefault") == "true")
+    return points
+
+
+def _settings_by_entry_point(options: Iterable[str]) -> dict[str, dict[str, str]]:
+    """Group options by entry point: ``--entrypoints.web.address=:80`` gives ``{"web": {"address": ":80"}}``."""
     settings_by_name: dict[str, dict[str, str]] = {}
     for option in options:
         if match := _OPTION.fullmatch(option.lower()):
             name, key, value = match.groups()
             # an environment variable has underscores where an option has dots
             settings_by_name.setdefault(name, {})[key.replace("_", ".")] = value or "true"
-    points = {}
-    for name, settings in settings_by_name.items():
-        address = bind_address(settings["address"].removesuffix("/tcp")) if "address" in settings else None
-        if address is not None:
-            has_tls = any(key.startswith("http.tls") and value != "false" for key, value in settings.items())
-            points[name] = EntryPoint(*address, tls=has_tls, is_default=settings.get("asdefault") == "true")
-    return points
+    return settings_by_name
 
 
 class _Matcher(NamedTuple):
@@ -75,11 +80,16 @@ def entrance(
         point_ends_tls = point.tls if layer is Layer.HTTP else False
         tls = router_ends_tls or point_ends_tls
         listeners.append(ProxyListener(where, point.host, point.port, tls, names, takes_other_names))
-    path = None
-    if layer is Layer.HTTP and matchers and all(matcher.is_understood for matcher in matchers):
-        paths = _arguments_of(matchers, {"Path", "PathPrefix"}) or ["/"]
-        path = plain_path(paths[0], redact)
+    path = _accepted_path(matchers, redact) if layer is Layer.HTTP else None
     return tuple(dict.fromkeys(listeners)), path
+
+
+def _accepted_path(matchers: list[_Matcher], redact: Callable[[str], str]) -> str | None:
+    """Return a URL path that the ``matchers`` of a rule accept; ``None`` if the doctor does not understand them all."""
+    if not matchers or not all(matcher.is_understood for matcher in matchers):
+        return None
+    paths = _arguments_of(matchers, {"Path", "PathPrefix"}) or ["/"]
+    return plain_path(paths[0], redact)
 
 
 def _matchers(rule: object) -> list[_Matcher]:

@@ -134,13 +134,7 @@ def assigned(text: str) -> Iterator[Place]:
         name_end = name_start + len(name)
         # a public key can contain the name of a secret by chance
         kind = name_kind(_PUBLIC_KEY.sub("", name))
-        # skip a name that is harmless after all, or only part of something else
-        if (
-            kind is NameKind.HARMLESS
-            or _END_OF_KEY.fullmatch(text, max(0, name_start - 1), name_end)  # the end of a shortened public key
-            or _is_mask_at(text, word_start)  # the word of the doctor's own mask `secret:...`
-            or _in_random_run(text, name_start, name_limit)
-        ):
+        if kind is NameKind.HARMLESS or _only_looks_like_name(text, word_start, name_start, name_end, name_limit):
             searched_until = word_end
             continue
         for start, end in _values_after_name(text, name_start, name_end, name, kind):
@@ -148,6 +142,18 @@ def assigned(text: str) -> Iterator[Place]:
             if searched_until <= start < end and _CUT_MASK.match(text, start) is None:
                 yield start, end
                 searched_until = end
+
+
+def _only_looks_like_name(text: str, word_start: int, name_start: int, name_end: int, name_limit: int) -> bool:
+    """Tell whether a name with a word such as `secret` in it is really a part of a key, a mask or a random text.
+
+    The word begins at ``word_start``. The name ends at ``name_end``, or at ``name_limit`` with its trailing `.` or `-`.
+    """
+    return bool(
+        _END_OF_KEY.fullmatch(text, max(0, name_start - 1), name_end)  # the end of a shortened public key
+        or _is_mask_at(text, word_start)  # the word of the doctor's own mask `secret:...`
+        or _in_random_run(text, name_start, name_limit)
+    )
 
 
 def _whole_name(text: str, word_start: int, word_end: int) -> Place:
@@ -227,10 +233,7 @@ def _values_after_name(text: str, name_start: int, name_end: int, name: str, kin
     is_tag_name = _OPENS_TAG.search(text, max(0, name_start - 40), name_start)
     rest_of_tag = _ATTRIBUTES.match(text, name_end) if is_tag_name else None
     if rest_of_tag is not None:
-        content_start = rest_of_tag.end()
-        content_end = text.find("<", content_start, content_start + _MAX_QUOTED)
-        if content_end > 0 and not _is_harmless(text[content_start:content_end].strip(), kind):
-            yield content_start, content_end
+        yield from _element_content(text, rest_of_tag.end(), kind)
         return
     separator = _SEPARATOR.match(text, name_end)
     if separator is not None:
@@ -242,6 +245,13 @@ def _values_after_name(text: str, name_start: int, name_end: int, name: str, kin
     elif kind is NameKind.PASSWORD:
         # `credentials for ServiceAccount2` names an account: only a word for a password introduces a secret
         yield from _password_in_sentence(text, name_end)
+
+
+def _element_content(text: str, start: int, kind: NameKind) -> Iterator[Place]:
+    """Yield the content of an XML element such as `<password>x1</password>`, unless it is harmless."""
+    end = text.find("<", start, start + _MAX_QUOTED)
+    if end > 0 and not _is_harmless(text[start:end].strip(), kind):
+        yield start, end
 
 
 def _header_values(text: str, name_start: int, name_end: int, name: str, kind: NameKind) -> Iterator[Place]:
@@ -282,13 +292,17 @@ def _assigned_values(
     if quoted_place is None:
         # without quotes, a text can look like an assignment by chance
         context = text[max(0, name_start - _MAX_CONTEXT_CHARACTERS) : name_start]
-        if _is_prose(text, place, separator["sign"], name, kind):
+        if _is_prose(text, place, separator["sign"], name, kind) or _is_explained_by(context, name, separator, kind):
             return
-        if separator.group() in {"=", ":"} and _is_user_chosen_name(context, name):
-            return  # such as the stream `token=orders`
-        if kind is NameKind.SECRET and _UNEXPECTED.search(context):
-            return  # the error of a parser, such as `unexpected token: x`
     yield from _without_scheme(text, place, kind)
+
+
+def _is_explained_by(context: str, name: str, separator: re.Match[str], kind: NameKind) -> bool:
+    """Tell whether ``context``, the text before a name and its sign, shows that they do not introduce a secret."""
+    if separator.group() in {"=", ":"} and _is_user_chosen_name(context, name):
+        return True  # such as the stream `token=orders`
+    # the error of a parser, such as `unexpected token: x`
+    return kind is NameKind.SECRET and _UNEXPECTED.search(context) is not None
 
 
 def _without_scheme(text: str, place: Place, kind: NameKind) -> Iterator[Place]:
@@ -339,12 +353,19 @@ def _password_in_sentence(text: str, name_end: int) -> Iterator[Place]:
         if place is not None and not text[slice(*place)].rstrip(".,;:!?").isalpha():
             yield from _unless_harmless(text, place, NameKind.PASSWORD)
         return
-    # `password "x"`, or `password x1` as in .netrc
     if text[name_end : name_end + 1] in {" ", "\t"}:
-        quoted_place = _quoted_value(text, name_end + 1)
-        place = quoted_place or _unquoted_value(text, name_end + 1)
-        if place is not None and (quoted_place or _has_letter_and_digit(text[slice(*place)])):
-            yield from _unless_harmless(text, place, NameKind.PASSWORD)
+        yield from _password_after_blank(text, name_end + 1)
+
+
+def _password_after_blank(text: str, offset: int) -> Iterator[Place]:
+    """Yield the password in `password "x"`, or in `password x1` as in .netrc. The value begins at ``offset``.
+
+    Without quotes, it must mix letters and digits, because it could otherwise be the next word of a sentence.
+    """
+    quoted_place = _quoted_value(text, offset)
+    place = quoted_place or _unquoted_value(text, offset)
+    if place is not None and (quoted_place or _has_letter_and_digit(text[slice(*place)])):
+        yield from _unless_harmless(text, place, NameKind.PASSWORD)
 
 
 _SENTENCE: Final = lazy_pattern(r"""(?:[ \t]+[^\W\d_]{1,24}){0,3}[ \t]*:?[ \t]+["']?(?P<value>[^\s"'<>]{8,128})""")
@@ -374,10 +395,19 @@ _STRUCTURE: Final = lazy_pattern(r"""[\[{](?:\s{1,64}|(?=\\*["'\[{\]}])|$)""")
 def _values_in_structure(text: str, offset: int, kind: NameKind) -> Iterator[Place]:
     """Yield the secrets among the quoted texts of the list, or the quoted values of the map, that opens at an offset.
 
-    After a name for passwords, all of them count. After another name, only the items of a list count that mix letters
-    and digits. The search ends at the first item that is not a quoted text.
+    After a name for passwords, all of them count. After another name, such as `tokens`, a map does not count at all,
+    and an item of a list counts only if it mixes letters and digits.
     """
     is_map = text[offset] == "{"
+    for start, end in _quoted_items(text, offset, is_map=is_map):
+        value = text[start:end]
+        is_suspicious = kind is NameKind.PASSWORD or (not is_map and _has_letter_and_digit(value))
+        if is_suspicious and not _is_harmless(value, kind):
+            yield start, end
+
+
+def _quoted_items(text: str, offset: int, *, is_map: bool) -> Iterator[Place]:
+    """Yield the items of the list, or the values of the map, that opens at an offset. Stop at one without quotes."""
     # skip the bracket and the blanks after it
     opening = _STRUCTURE.match(text, offset)
     offset = opening.end() if opening is not None else offset + 1
@@ -389,11 +419,8 @@ def _values_in_structure(text: str, offset: int, kind: NameKind) -> Iterator[Pla
             place = _quoted_value(text, colon.end()) if colon is not None else None
         if place is None:
             return
-        start, end = place
-        value = text[start:end]
-        is_suspicious = kind is NameKind.PASSWORD or (not is_map and _has_letter_and_digit(value))
-        if is_suspicious and not _is_harmless(value, kind):
-            yield place
+        yield place
+        _, end = place
         comma = _COMMA.match(text, _after_quote(text, end))
         if comma is None:
             return
@@ -454,12 +481,9 @@ def _header_credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
     In `Bearer abc`, the scheme is `Bearer` and the credentials are `abc`. ``separator`` is the match of the sign after
     the header's name. A sentence, as in `Authorization: failed for this user`, is not a secret.
     """
-    place = _quoted_value(text, separator.end())
+    place = _header_value_at(text, separator.end())
     if place is None:
-        unquoted = _HEADER_VALUE.match(text, separator.end())
-        if unquoted is None:
-            return
-        place = unquoted.span()
+        return
     start, end = place
     value = text[start:end]
     if separator["sign"] == "," and " " not in value:
@@ -467,15 +491,26 @@ def _header_credentials(text: str, separator: re.Match[str]) -> Iterator[Place]:
     first_word, _, rest = value.partition(" ")
     may_have_scheme = rest.strip() and re.fullmatch(r"[A-Za-z][\w-]*", first_word)
     if may_have_scheme:
-        # the first word is not a known scheme, and only lower-case words follow
-        is_sentence = not _SCHEME.match(first_word) and rest.replace(" ", "").isalpha() and rest.islower()
-        if is_sentence:
+        if _is_sentence(first_word, rest):
             return
         value = rest.lstrip()
         start = end - len(value)
     # a scheme alone, such as `Bearer`, has no credentials
     if not _is_harmless(value, NameKind.SECRET) and not _SCHEME.match(value):
         yield start, end
+
+
+def _header_value_at(text: str, offset: int) -> Place | None:
+    """Return the span of the header's value that begins at an offset, with or without quotes; else ``None``."""
+    if quoted_place := _quoted_value(text, offset):
+        return quoted_place
+    unquoted = _HEADER_VALUE.match(text, offset)
+    return None if unquoted is None else unquoted.span()
+
+
+def _is_sentence(first_word: str, rest: str) -> bool:
+    """Tell whether a header's value is prose: it does not begin with a known scheme, and lower-case words follow."""
+    return not _SCHEME.match(first_word) and rest.replace(" ", "").isalpha() and rest.islower()
 
 
 # the credentials are one word, or parameters with commas between them
@@ -505,19 +540,28 @@ def _is_harmless(value: str, kind: NameKind) -> bool:
 
     Harmless are the doctor's own masks, placeholders such as `${VAR}`, words about a secret's state, and paths.
     """
-    # a mask of the doctor, also one that was cut off, or a value that was shortened
-    is_masked = _MASK.search(value) or _CUT_MASK.match(value) or _CUT_VALUE.fullmatch(value)
-    if not value or is_masked or _CONSTANTS.fullmatch(value):
-        return True
-    word = value.rstrip(".,;:!?…").lower()
-    is_start_of_scheme = "bearer".startswith(word) or "basic".startswith(word)  # a text can be cut off there
-    if word in _STATES or is_start_of_scheme:
+    if _is_placeholder(value) or _is_state_or_scheme(value):
         return True
     if kind is NameKind.OPAQUE:  # after a weak name such as `key`, only a random value is a secret
         return not looks_random(value)
     if kind is NameKind.SECRET and _DURATION.fullmatch(value):  # such as the lifetime of a token
         return True
     return _PATH.fullmatch(value) is not None and not looks_random(value)
+
+
+def _is_placeholder(value: str) -> bool:
+    """Tell whether a value is empty, shortened, a constant such as `${VAR}`, or a mask of the doctor or part of one."""
+    is_masked = _MASK.search(value) or _CUT_MASK.match(value) or _CUT_VALUE.fullmatch(value)
+    return bool(not value or is_masked or _CONSTANTS.fullmatch(value))
+
+
+def _is_state_or_scheme(value: str) -> bool:
+    """Tell whether a value is a word about the state of a secret, or the scheme `Bearer` or `Basic`.
+
+    The beginning of a scheme counts too, because a text can be cut off there.
+    """
+    word = value.rstrip(".,;:!?…").lower()
+    return word in _STATES or "bearer".startswith(word) or "basic".startswith(word)
 
 
 _CLASSES: Final = str.maketrans(ascii_lowercase + ascii_uppercase + digits, "a" * 26 + "A" * 26 + "0" * 10)

@@ -133,11 +133,23 @@ def find(text: str) -> tuple[SecretSpan, ...]:
     candidates = [*_candidates(text), *_in_escaped_text(text)]
     # The longer of two secrets that start together comes first.
     candidates.sort(key=lambda span: (span.start, -span.end))
+    return _join_spans(text, candidates, masks) if candidates else ()
+
+
+def _follows_seed_as_value(text: str, previous: SecretSpan, span: SecretSpan) -> bool:
+    """Tell whether ``span`` was only taken for a secret because the seed before it ends like the name of one.
+
+    A seed can end in PWD by chance. In `S...PWD=text`, the text then looks like a password, but is not one.
+    """
+    return previous.kind is SecretKind.SEED and _AFTER_NAME.fullmatch(text, previous.end, span.start) is not None
+
+
+def _join_spans(text: str, candidates: list[SecretSpan], masks: list[tuple[int, int]]) -> tuple[SecretSpan, ...]:
+    """Join the sorted ``candidates`` that overlap, and drop those that are empty or overlap one of the ``masks``."""
     spans: list[SecretSpan] = []
     for span in candidates:
         previous = spans[-1] if spans else None
-        # a seed can end in a name such as PWD by chance. If only `=` or `:` follows it, the next value is not a secret
-        if previous and previous.kind is SecretKind.SEED and _AFTER_NAME.fullmatch(text, previous.end, span.start):
+        if previous and _follows_seed_as_value(text, previous, span):
             continue
         if previous and span.start < previous.end:
             # the spans overlap: extend the previous one
@@ -466,9 +478,11 @@ def is_secret(names: tuple[str, ...], value: str) -> bool:
     may_be_key = _OPAQUE.fullmatch(value) and not _UUID.fullmatch(value) and not _is_path(value)
     if not may_be_key:
         return False
-    if _is_long_and_random(value):
-        return True
-    # a shorter or less random value counts after a weak name such as `key`
+    return _is_long_and_random(value) or _is_key_by_name(names, value)
+
+
+def _is_key_by_name(names: tuple[str, ...], value: str) -> bool:
+    """Tell whether a value has a name such as `key`, and is long and random enough to be a key with such a name."""
     has_key_name = bool(names) and _KEY_NAME.search(names[-1].lower()) is not None
     return (
         has_key_name and len(value) >= _KEY_LENGTH and _entropy(value) >= _KEY_ENTROPY and any(map(str.isdigit, value))

@@ -121,6 +121,14 @@ def shown(rule: Rule, text: str, fingerprint: Fingerprint, *, names: tuple[str, 
     shape = rule.plain if isinstance(rule, Block) else rule
     if shape is None or not _pattern(shape).fullmatch(text):
         return masked(text, fingerprint, names), True
+    return _shown_in_shape(shape, text, fingerprint)
+
+
+def _shown_in_shape(shape: Shape, text: str, fingerprint: Fingerprint) -> tuple[str, bool]:
+    """Return the text to display for a value that has the expected ``shape``, and whether any of it is masked.
+
+    Such a value can still contain a secret, for example the password in an address, or a token in a path.
+    """
     # shapes such as a number or a flag cannot hold a real secret
     if shape in _RESTRICTIVE_SHAPES or _TOO_SHORT_FOR_SECRET.fullmatch(text):
         return text, False

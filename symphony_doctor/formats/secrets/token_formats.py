@@ -237,6 +237,14 @@ def _takes_password(command: str, flag: str, gap: str, value: str) -> bool:
     # for other programs, `-w` and `-a` never count, nor does a value that is attached to its flag, as in `-print`
     if flag in "wa" or not gap:
         return False
+    return _is_password_of_unknown_program(command, flag, value)
+
+
+def _is_password_of_unknown_program(command: str, flag: str, value: str) -> bool:
+    """Guess whether the value of `-p` or `-P` is a password, for a program that is not known to take one there.
+
+    It is if the ``command`` before the option names a user, or if the value mixes letters with digits or signs.
+    """
     has_user = _NAMED_USER.search(command) is not None
     if _PROGRAMS_WITHOUT_PASSWORD.search(command) is not None or _PATH_OR_PORT.fullmatch(value):
         # for programs such as ssh, and for a path or a port, only digits after a user count: `-u admin -p 1234`

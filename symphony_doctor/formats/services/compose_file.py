@@ -203,7 +203,14 @@ def _unquoted_scalar(text: str) -> str:
         return f"{sign}{int(digits, base)}"
     if digits.isdigit() and not digits.startswith("0"):
         return f"{sign}{digits}"
-    # any other number is read as a float, and written in its shortest decimal form: 1.50 becomes 1.5
+    return _float_text(text, sign, digits)
+
+
+def _float_text(text: str, sign: str, digits: str) -> str:
+    """Return a float in its shortest decimal form: 1.50 becomes 1.5. ``text`` consists of ``sign`` and ``digits``.
+
+    A very small or very large number, which would need an exponent, stays as it is written.
+    """
     value = float(digits)
     is_written_without_exponent = value == 0 or 1e-4 <= value < 1e21  # noqa: PLR2004
     if not is_written_without_exponent:
@@ -259,14 +266,7 @@ def _merge_value(key: str, earlier: object, later: object, depth: int) -> object
     # the two `_Override` classes are values with the tag `!override`
     if isinstance(later, _OverrideList):
         return later
-    # both values need the same form: `environment` and `labels` can be a mapping or a list of NAME=VALUE, and
-    # `env_file` can be one file or a list
-    if key in _PAIR_KEYS:
-        earlier = _as_mapping(earlier)
-        later = _as_mapping(later)
-    elif key == "env_file" and earlier is not None:
-        earlier = _as_list(earlier)
-        later = _as_list(later)
+    earlier, later = _in_same_form(key, earlier, later)
     if isinstance(later, _OverrideMapping):
         return later
     if isinstance(earlier, dict) and isinstance(later, dict) and depth < _MAX_MERGE_DEPTH:
@@ -275,6 +275,19 @@ def _merge_value(key: str, earlier: object, later: object, depth: int) -> object
     if isinstance(earlier, list) and isinstance(later, list) and key not in _COMMAND_KEYS:
         return [*earlier, *later]
     return later
+
+
+def _in_same_form(key: str, earlier: object, later: object) -> tuple[object, object]:
+    """Return two values of a key in the same form, so that they can be merged.
+
+    ``environment`` and ``labels`` can be a mapping or a list of NAME=VALUE, and become mappings. ``env_file`` can be
+    one file or a list, and becomes a list.
+    """
+    if key in _PAIR_KEYS:
+        return _as_mapping(earlier), _as_mapping(later)
+    if key == "env_file" and earlier is not None:
+        return _as_list(earlier), _as_list(later)
+    return earlier, later
 
 
 def _as_mapping(value: Any) -> Any:  # noqa: ANN401 - of YAML
@@ -347,13 +360,17 @@ def _load_include(
     folder_of_first_file = PurePosixPath(*paths[:1]).parent
     folder = PurePosixPath(_as_text(include.get("project_directory")) or folder_of_first_file)
     env_files = [_as_text(path) for path in _as_list(include.get("env_file"))] or [str(folder / ".env")]
+    own_variables = _further_variables(env_files, read_file, variables)
+    return _load_referenced(paths, folder, read_file, variables, depth, own_variables)
+
+
+def _further_variables(env_files: list[str], read_file: ReadFile, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that the ``env_files`` add to ``variables``. Those that are set already take precedence."""
     templates: dict[str, str] = {}
     for path in env_files:
         content = read_file(path) or b""
         templates |= templates_of(content.decode("utf-8", "replace"))
-    # the variables of the including project take precedence
-    own_variables = {name: value for name, value in values_of(templates, variables).items() if name not in variables}
-    return _load_referenced(paths, folder, read_file, variables, depth, own_variables)
+    return {name: value for name, value in values_of(templates, variables).items() if name not in variables}
 
 
 def _load_referenced(
@@ -464,22 +481,27 @@ def _resolve_extends(
             return None
         if not reference.get("file"):
             return resolve(base_name, level + 1) if base_name in services else None
-        path = _as_text(reference["file"])
-        document = _load_referenced([path], PurePosixPath(path).parent, read_file, variables, depth + 1) or {}
-        return (document.get("services") or {}).get(base_name)
+        return _services_in_file(_as_text(reference["file"]), read_file, variables, depth + 1).get(base_name)
 
     def resolve(name: str, level: int) -> dict[str, Any]:
         service = services.get(name) or {}
         base = find_base(service.get("extends"), level)
-        if base is None:
-            return dict(service)
-        # dependencies are not inherited
-        inherited = {key: value for key, value in base.items() if key not in {"depends_on", "links", "extends"}}
-        overrides = {key: value for key, value in service.items() if key != "extends"}
-        # this `depth` is the nesting within the YAML document, and has nothing to do with references
-        return _merge(inherited, overrides, depth=1)
+        return dict(service) if base is None else _extend(base, service)
 
     return {name: resolve(name, level=0) for name in services}
+
+
+def _services_in_file(path: str, read_file: ReadFile, variables: Mapping[str, str], depth: int) -> dict[str, Any]:
+    """Return the services that another Compose file defines, by name; none if the file cannot be read."""
+    document = _load_referenced([path], PurePosixPath(path).parent, read_file, variables, depth) or {}
+    return document.get("services") or {}
+
+
+def _extend(base: dict[str, Any], service: dict[str, Any]) -> dict[str, Any]:
+    """Return a service with the settings that it inherits from its ``base``. Dependencies are not inherited."""
+    inherited = {key: value for key, value in base.items() if key not in {"depends_on", "links", "extends"}}
+    overrides = {key: value for key, value in service.items() if key != "extends"}
+    return _merge(inherited, overrides, depth=1)
 
 
 def _project(name: str, document: dict[str, Any], expand: _Expand) -> Project:
@@ -513,14 +535,17 @@ def _services(definitions: dict[str, Any], expand: _Expand, source_files: Mappin
     extra_hosts: list[tuple[str, str]] = []
     for definition in definitions.values():
         extra_hosts += _extra_hosts(definition, expand)
-    for name, service in services.items():
-        # an entry of /etc/hosts that points to the address of a service is one more name of that service
-        further_names = {host for host, address in extra_hosts if address in service.names}
-        services[name] = replace(service, names=service.names | further_names)
+    services = {name: _with_extra_names(service, extra_hosts) for name, service in services.items()}
     return tuple(
         _with_volumes_from(services, service, definitions[name].get("volumes_from"))
         for name, service in services.items()
     )
+
+
+def _with_extra_names(service: Service, extra_hosts: list[tuple[str, str]]) -> Service:
+    """Add to the names of a service each host that an entry of /etc/hosts points to the service's address."""
+    further_names = {host for host, address in extra_hosts if address in service.names}
+    return replace(service, names=service.names | further_names)
 
 
 def _with_volumes_from(services: Mapping[str, Service], service: Service, volumes_from: object) -> Service:

@@ -119,26 +119,38 @@ def _closing_brace(text: str, start: int) -> int:
 
 
 def _expand_braces(inner: str, variables: Mapping[str, str], depth: int, *, all_set: bool) -> str:
-    """Return the value of ``${inner}``, where ``inner`` is a name with an optional operator and its operand.
+    """Return the value of ``${inner}``, where ``inner`` is ``NAME``, or a name with an operator as in ``NAME:-x``.
 
-    As in a shell, ``NAME-x`` gives x if the variable is unset, ``NAME+x`` gives x only if it is set, and ``NAME?x``
-    raises ``ValueError`` if it is unset. After a colon, as in ``NAME:-x``, an empty variable counts as unset.
-    With ``all_set``, an unset variable without an operator raises too.
+    An unset variable without an operator gives an empty text, or raises ``ValueError`` with ``all_set``. Invalid
+    syntax
+    raises it too. ``depth`` is the number of expressions around this one.
     """
     name_match = _NAME.match(inner)
     if name_match is None:
         raise ValueError("a variable without a name (use ${NAME})")
     name = name_match[0]
     rest = inner[name_match.end() :]
-    value = variables.get(name)
     if not rest:
+        value = variables.get(name)
         if all_set and value is None:
             raise ValueError(f"the variable{_name_for_error(name)} is not set")
         return value or ""
     operator = next((candidate for candidate in _OPERATORS if rest.startswith(candidate)), "")
     if not operator:
         raise ValueError(f"the variable{_name_for_error(name)} without :-, :? or :+ after its name")
-    operand = rest[len(operator) :]
+    return _apply_operator(name, operator, rest[len(operator) :], variables, depth, all_set=all_set)
+
+
+def _apply_operator(
+    name: str, operator: str, operand: str, variables: Mapping[str, str], depth: int, *, all_set: bool
+) -> str:
+    """Return the value of an expression such as ``${NAME:-x}``, in which ``:-`` is the operator and x the operand.
+
+    As in a shell, ``NAME-x`` gives x if the variable is unset, ``NAME+x`` gives x only if it is set, and ``NAME?x``
+    raises ``ValueError`` if it is unset. After a colon, as in ``NAME:-x``, an empty variable counts as unset. The
+    operand can contain variables itself; ``depth`` and ``all_set`` are passed on for those.
+    """
+    value = variables.get(name)
     is_set = bool(value) if operator.startswith(":") else value is not None
     if operator.endswith("+"):
         return interpolate(operand, variables, depth=depth + 1, all_set=all_set) if is_set else ""

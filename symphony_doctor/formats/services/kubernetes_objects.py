@@ -559,9 +559,7 @@ class ServiceObject(ApiObject, frozen=True):
 
     def targets(self, pod: PodObject) -> dict[str, int]:
         """Map the number and the name of each port of the Service to the port of a pod that it leads to."""
-        pod_ports_by_name: dict[str, int] = {}
-        for container in pod.spec.containers:
-            pod_ports_by_name |= {port.name: port.container_port for port in container.ports if port.name}
+        pod_ports_by_name = _named_ports(pod)
         targets: dict[str, int] = {}
         for service_port in self.spec.ports:
             target = service_port.target_port or service_port.port
@@ -583,6 +581,14 @@ class ServiceObject(ApiObject, frozen=True):
     def is_headless(self) -> bool:
         """Tell whether the Service is headless: it gives pods DNS names, and balances no connections."""
         return self.spec.cluster_ip == "None"
+
+
+def _named_ports(pod: PodObject) -> dict[str, int]:
+    """Return the number of each port that a container of the pod has given a name, by that name."""
+    ports: dict[str, int] = {}
+    for container in pod.spec.containers:
+        ports |= {port.name: port.container_port for port in container.ports if port.name}
+    return ports
 
 
 class _BackendPort(ApiObject, frozen=True):

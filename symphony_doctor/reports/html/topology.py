@@ -128,21 +128,10 @@ def _line(route: RouteView, start: Spot, end: Spot, causes: list[Cause]) -> Line
 
 
 def _spot(index: int, node: NodeView, node_count: int, causes: list[Cause]) -> Spot:
-    """Place a node on the circle, clockwise from the top, with its name and caption on the side away from its routes.
-
-    Two nodes stand side by side, and a single node stands in the centre.
-    """
-    is_single = node_count == 1
-    is_pair = node_count == 2  # noqa: PLR2004
-    angle = 2 * pi * index / node_count - pi / 2
-    if is_pair:
-        angle += pi / 2
-    radius_x = 0 if is_single else _WIDTH / 2 - 60
-    radius_y = 0 if is_single else _HEIGHT / 2 - _MARGIN
-    x = round(_WIDTH / 2 + radius_x * cos(angle), 1)
-    y = round(_HEIGHT / 2 + radius_y * sin(angle), 1)
-
-    is_label_above = y < _HEIGHT / 2 and not (is_single or is_pair)
+    """Place a node in the drawing of the cluster, with its name and caption on the side away from its routes."""
+    x, y = _position(index, node_count)
+    is_in_upper_half = y < _HEIGHT / 2
+    is_label_above = is_in_upper_half and node_count > 2  # noqa: PLR2004 - one or two nodes stand on the middle line
     label_y = y - _RADIUS - 8 if is_label_above else y + _RADIUS + 17
     caption_y = label_y - _LINE_HEIGHT if is_label_above else label_y + _LINE_HEIGHT
     return Spot(
@@ -156,6 +145,21 @@ def _spot(index: int, node: NodeView, node_count: int, causes: list[Cause]) -> S
         heard="" if node.heard_at is None else f"last contact {clock(node.heard_at)} UTC",
         causes=tuple(cause for cause in causes if node.name in cause.nodes),
     )
+
+
+def _position(index: int, node_count: int) -> tuple[float, float]:
+    """Return the x and y of a node's centre. The nodes stand on an ellipse, clockwise from the top.
+
+    Two nodes stand side by side, and a single node stands in the centre.
+    """
+    if node_count == 1:
+        return round(_WIDTH / 2, 1), round(_HEIGHT / 2, 1)
+    angle = 2 * pi * index / node_count - pi / 2
+    if node_count == 2:  # noqa: PLR2004
+        angle += pi / 2
+    radius_x = _WIDTH / 2 - 60
+    radius_y = _HEIGHT / 2 - _MARGIN
+    return round(_WIDTH / 2 + radius_x * cos(angle), 1), round(_HEIGHT / 2 + radius_y * sin(angle), 1)
 
 
 def _cause_words(spots: tuple[Spot, ...]) -> str:

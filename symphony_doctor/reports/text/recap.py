@@ -101,19 +101,22 @@ def _first_remedy(problem: Problem, next_steps: Sequence[NextStep], width: int) 
         return page
     page.blank()
     page.remedy("Next", first_repair)
-    if is_offered:
-        return page
+    if not is_offered:
+        _add_commands(page, first_repair, problem.code, width)
+    return page
 
-    commands = _command_page(first_repair, width)
+
+def _add_commands(page: Page, repair: Repair, code: str, width: int) -> None:
+    """Add the commands of a repair to a page if they all fit. Otherwise refer to the problem ``code`` in the report."""
+    commands = _command_page(repair, width)
     fits = page.rows() + commands.rows() <= _MAX_REMEDY_ROWS
-    is_short = first_repair.fix_commands or not first_repair.is_long
+    is_short = repair.fix_commands or not repair.is_long
     if fits and is_short:
         page.extend(commands)
     else:
         # the report above shows such steps only with -v
-        option = ", with -v" if first_repair.is_long or first_repair.calls_doctor else ""
-        page.add((f"  The steps are under {problem.code} above{option}.", ""))
-    return page
+        option = ", with -v" if repair.is_long or repair.calls_doctor else ""
+        page.add((f"  The steps are under {code} above{option}.", ""))
 
 
 def _command_page(repair: Repair, width: int) -> Page:

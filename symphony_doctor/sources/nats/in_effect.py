@@ -47,16 +47,9 @@ Ask = Callable[..., Awaitable[Evidence[Response]]]
 async def imports(ask: Ask, tokens: Sequence[Token], busy: Collection[str]) -> dict[str, tuple[Share, ...]]:
     """Return the valid imports that a server has in effect for a sample of the accounts in ``tokens``, by account key.
 
-    Each account costs a request. The sample prefers accounts whose imports and exports few others have, then the
-    ``busy`` ones, then those with the newest JWTs. An account that the server has not loaded is omitted.
+    Each account costs a request, so only a few are queried. An account that the server has not loaded is omitted.
     """
-    accounts_with_same_shares = Counter(token.shares for token in tokens)
-
-    def priority(token: Token) -> tuple[int, bool, float, str]:
-        is_idle = token.subject not in busy
-        return accounts_with_same_shares[token.shares], is_idle, -(token.issued_at or 0), token.subject
-
-    accounts = [token.subject for token in sorted(tokens, key=priority) if token.imports][:MAX_ACCOUNTS]
+    accounts = _sample_importing_accounts(tokens, busy)
     responses = await asyncio.gather(*(ask("ACCOUNTZ", account=account) for account in accounts))
     imports_by_account = {}
     for account, response in zip(accounts, responses, strict=True):
@@ -68,6 +61,20 @@ async def imports(ask: Ask, tokens: Sequence[Token], busy: Collection[str]) -> d
             ]
             imports_by_account[account] = tuple(sorted(valid_imports))
     return imports_by_account
+
+
+def _sample_importing_accounts(tokens: Sequence[Token], busy: Collection[str]) -> list[str]:
+    """Return the keys of at most ``MAX_ACCOUNTS`` accounts whose JWTs in ``tokens`` have imports.
+
+    First come the accounts whose imports and exports few others have, then the ``busy`` ones, then the newest JWTs.
+    """
+    accounts_with_same_shares = Counter(token.shares for token in tokens)
+
+    def priority(token: Token) -> tuple[int, bool, float, str]:
+        is_idle = token.subject not in busy
+        return accounts_with_same_shares[token.shares], is_idle, -(token.issued_at or 0), token.subject
+
+    return [token.subject for token in sorted(tokens, key=priority) if token.imports][:MAX_ACCOUNTS]
 
 
 async def unsubscribed(
@@ -82,13 +89,7 @@ async def unsubscribed(
     few accounts are sampled, preferably ``busy`` ones. For the streams of other leaders, ROUTEZ lists the subscriptions
     of its routes.
     """
-
-    def priority(stream: StreamState) -> tuple[bool, bool]:
-        # the subjects of a bucket never change, and most faults follow a change
-        is_bucket = stream.config.name.startswith(("KV_", "OBJ_"))
-        return is_bucket, stream.account not in busy
-
-    local_streams = sorted(led[server_id], key=priority)
+    local_streams = _most_suspect_first(led[server_id], busy)
     accounts = list(dict.fromkeys(stream.account for stream in local_streams))[:MAX_ACCOUNTS]
     subsz_requests = (ask("SUBSZ", account=account, subscriptions=True, limit=MAX_SUBJECTS) for account in accounts)
     routez, *subsz_responses = await asyncio.gather(ask("ROUTEZ"), *subsz_requests)
@@ -108,9 +109,22 @@ async def unsubscribed(
     for remote_id in {route.remote_id for route in routes}:
         compared_streams += led.get(remote_id, ())
     for route in routes:
-        # without a queue, the id of a route's subscription ends with its account and subject
+        # the ID of a route's subscription ends with its account and its subject, unless it belongs to a queue group
         subscribed.update(tuple(subscription.sid.split()[-2:]) for subscription in route.subscriptions_list_detail)
     return Seen(_subjects_without_subscription(compared_streams, subscribed), "SUBSZ")
+
+
+def _most_suspect_first(streams: Sequence[StreamState], busy: Collection[str]) -> list[StreamState]:
+    """Sort streams for sampling: plain streams before buckets, and within each group the ``busy`` accounts first.
+
+    Most missing subscriptions follow a change of a stream's subjects, and the subjects of a bucket never change.
+    """
+
+    def priority(stream: StreamState) -> tuple[bool, bool]:
+        is_bucket = stream.config.name.startswith(("KV_", "OBJ_"))
+        return is_bucket, stream.account not in busy
+
+    return sorted(streams, key=priority)
 
 
 async def _routes_with_subscriptions(ask: Ask, routez: Evidence[Response]) -> tuple[Response, ...]:

@@ -8,7 +8,7 @@ resolvers have the same accounts. If they differ, the caller must ask for the li
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import Final, TypeAlias
 
@@ -91,16 +91,19 @@ class ResolverSurvey(Struct, frozen=True):
             subjects = [LOOKUP.format(key) for key in batch]
             replies = await self.connection.gather_each(subjects, self.servers, Deadline.when_stalled(self.seconds))
             for key, texts in zip(batch, replies, strict=True):
-                # a resolver returns nothing for a missing file, and does not respond if it cannot read the file
-                have_all_responded = len(texts) == self.servers
-                # some resolvers have the account, and others lack it
-                do_resolvers_differ = any(texts) != all(texts)
-                if not have_all_responded or do_resolvers_differ:
+                if not self._do_all_agree_on_existence(texts):
                     return None
                 if any(texts):
                     versions = (StoredJwt(sha256(text).digest(), self._decode(text)) for text in sorted(set(texts)))
                     jwts[key] = max(versions, key=_issued_at)
         return jwts
+
+    def _do_all_agree_on_existence(self, replies: Sequence[bytes]) -> bool:
+        """Tell whether every resolver has replied to a lookup, and either all of them have the account, or none has.
+
+        A resolver sends an empty reply if it has no file for the account, and no reply if it cannot read the file.
+        """
+        return len(replies) == self.servers and any(replies) == all(replies)
 
     async def _differing_accounts(self, jwts: StoredJwts) -> set[str] | None:
         """Return the accounts for which a resolver has a JWT that is not among ``jwts``; empty if all resolvers agree.

@@ -106,24 +106,34 @@ def parse_container(text: str) -> tuple[ContainerHost, Path]:
 
     if text.startswith(DOCKER):
         form = _DOCKER_FORM
-        name, _, directory = text.removeprefix(DOCKER).partition("/")
-        if not _CONTAINER.fullmatch(name):
-            raise ContainerUrlError(f"{name!r} is not a valid container name. Expected {form}")
-        host = docker_host(name)
+        host, directory = _split_docker_url(text)
     else:
         form = _KUBERNETES_FORM
-        namespace, _, rest = text.removeprefix(KUBERNETES).partition("/")
-        place, _, directory = rest.partition("/")
-        pod, colon, container = place.partition(":")
-        if not _LABEL.fullmatch(namespace):
-            raise ContainerUrlError(f"{namespace!r} is not a valid namespace. Expected {form}")
-        if not _POD.fullmatch(pod) or (colon and not _LABEL.fullmatch(container)):
-            raise ContainerUrlError(f"{place!r} is not a valid pod name. Expected {form}")
-        host = pod_host(namespace, pod, container)
+        host, directory = _split_kubernetes_url(text)
     path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
     if path == "/" or any(ord(character) < ord(" ") for character in path):
         raise ContainerUrlError(f"{text!r} has no directory. Expected {form}")
     return host, Path(path)
+
+
+def _split_docker_url(url: str) -> tuple[ContainerHost, str]:
+    """Split ``docker://CONTAINER/DIR`` into the container and the directory. Raises ``ContainerUrlError``."""
+    name, _, directory = url.removeprefix(DOCKER).partition("/")
+    if not _CONTAINER.fullmatch(name):
+        raise ContainerUrlError(f"{name!r} is not a valid container name. Expected {_DOCKER_FORM}")
+    return docker_host(name), directory
+
+
+def _split_kubernetes_url(url: str) -> tuple[ContainerHost, str]:
+    """Split ``k8s://NAMESPACE/POD[:CONTAINER]/DIR`` into the pod and the directory. Raises ``ContainerUrlError``."""
+    namespace, _, rest = url.removeprefix(KUBERNETES).partition("/")
+    place, _, directory = rest.partition("/")
+    pod, colon, container = place.partition(":")
+    if not _LABEL.fullmatch(namespace):
+        raise ContainerUrlError(f"{namespace!r} is not a valid namespace. Expected {_KUBERNETES_FORM}")
+    if not _POD.fullmatch(pod) or (colon and not _LABEL.fullmatch(container)):
+        raise ContainerUrlError(f"{place!r} is not a valid pod name. Expected {_KUBERNETES_FORM}")
+    return pod_host(namespace, pod, container), directory
 
 
 def container_failure(host: ContainerHost, where: str, printed: str, status: int | None) -> Missing:

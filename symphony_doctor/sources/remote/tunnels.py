@@ -185,7 +185,7 @@ class Tunnels:
         preferred_node = self._nodes.get(origin) if origin is not None else owner
         nodes = sorted(self._nodes.values(), key=lambda node: node is not preferred_node)
         if not is_route:
-            # a client has no tunnel, and an address that is not a node's needs none as a rule
+            # real clients have no tunnel, and an address that does not belong to a node can usually be reached directly
             if as_client or owner is None:
                 return await self._directly_first(host, port, nodes)
             # the port listens only on the loopback address of its machine, so only that node can reach it
@@ -194,13 +194,17 @@ class Tunnels:
             # the JWT of the operator's credentials may allow only this machine's address
             if self.prefers_direct:
                 return await self._directly_first(host, port, nodes)
+        return await self._tunnels_first(host, port, nodes)
+
+    async def _tunnels_first(self, host: str, port: int, nodes: Sequence[ReachedNode]) -> socket.socket:
+        """Connect through the tunnels of ``nodes``, and directly only if none of them forwards the connection."""
         try:
             return await self._from_nodes(host, port, nodes)
         except NotForwardedError as not_forwarded:
             try:
                 return await asyncio.wait_for(_directly(host, port), self._direct_seconds)
             except OSError:
-                # a direct failure from outside is not evidence about the address
+                # a firewall may block the direct way from outside, so this failure says nothing about the address
                 raise not_forwarded from None
 
     def _node_at(self, host: str) -> ReachedNode | None:
