@@ -103,8 +103,17 @@ def _groups_led_by(cluster: Cluster, node: Node, running_servers: set[str]) -> I
     """
     server = node.peer_name
     yield from _streams_led_by(cluster, server, running_servers)
+    yield from _consumers_and_meta_led_by(cluster, node)
+
+
+def _consumers_and_meta_led_by(cluster: Cluster, node: Node) -> Iterator[Lead]:
+    """Yield the consumers that a node's server reports to lead, and then the meta group if it leads that.
+
+    Any follower that responds can take over a consumer. The meta group needs a peer that is online and current.
+    """
     if not isinstance(node.jetstream, Seen):
         return
+    server = node.peer_name
     for consumer in node.jetstream.value.consumers:
         if consumer.leader == server:
             responding = set(consumer.followers).difference(consumer.unheard)

@@ -102,7 +102,8 @@ def losses(before: Cluster, now: Cluster) -> Iterator[str]:
         is_single_copy_in_memory = not stream.config.is_file and not state_before.replicas
         if is_single_copy_in_memory:
             continue
-        # a mirror takes its sequences from its origin, and a recreated stream is the work of a client
+        # These can go back without a loss: a mirror takes its sequences from its origin, and a stream that a client
+        # has deleted and created again begins at 1. A creation time of 0 is unknown.
         is_recreated = 0 < state_before.created_at < state_now.created_at - timing.CLOCK_TOLERANCE
         if stream.config.mirror is not None or is_recreated:
             continue

@@ -69,10 +69,11 @@ class VanishedStores:
     def source(self) -> Node | None:
         """Return the running node from which the vanished stores can be restored.
 
-        It must have each of their replicated streams that survives anywhere. Of several, the first that is behind in
-        the fewest streams wins. ``None`` if no node has them all, or if any remaining store is damaged or was not read.
+        That node must have every replicated stream of those stores that survives on any other node. If several
+        qualify, take the one that is behind in the fewest streams. Return ``None`` if no node has all these streams,
+        or if any remaining store is damaged or was not read.
         """
-        intact = [node for node in self.others if isinstance(node.store, Seen) and not self._damages.of(node).exists]
+        intact = [node for node in self.others if self._is_store_intact(node)]
         if len(intact) < len(self.others):
             return None
         surviving: set[StreamKey] = set()
@@ -80,6 +81,10 @@ class VanishedStores:
             surviving.update(self._surviving_on(node))
         complete = [node for node in intact if node.is_up and surviving <= held_streams(node)]
         return min(complete, key=lambda node: len(self.behind(node)), default=None)
+
+    def _is_store_intact(self, node: Node) -> bool:
+        """Tell whether a node's store was read, and shows no damage."""
+        return isinstance(node.store, Seen) and not self._damages.of(node).exists
 
     def behind(self, source: Node) -> list[StreamKey]:
         """Return the streams of the vanished stores whose surviving copy on ``source`` is behind or has diverged."""

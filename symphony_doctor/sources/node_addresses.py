@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from symphony_doctor.formats.nats.addresses import DEFAULT_CLIENT_PORT, route_address
-from symphony_doctor.model.configuration import RouteAddress
+from symphony_doctor.model.configuration import ClusterBlock, NatsConfig, RouteAddress
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.listeners import DEFAULT_UI_PORT, LOOPBACK_HOSTS
 from symphony_doctor.sources.discovery.container import AddressMap
@@ -88,8 +88,18 @@ def _host_from_files(node: NodeFiles, files: list[NodeFiles], outside: AddressMa
     if is_local and uses_host_network:
         return _LOOPBACK
     if node.directory.startswith("ssh://") and _is_in_routes(node.host, files):
-        # the files were read there; a name or the routes in them can be a copy of another node's
+        # trust the SSH host over the node's name and routes, because those may be copied from another node's file
         return node.host
+    return _inferred_host_seen_from_here(node, files, outside, is_local=is_local)
+
+
+def _inferred_host_seen_from_here(
+    node: NodeFiles, files: list[NodeFiles], outside: AddressMap, *, is_local: bool
+) -> str | None:
+    """Infer a node's host from the routes, and adapt the result to where the doctor runs. ``None`` if unknown.
+
+    If the routes do not tell, a single node whose files are on this machine (``is_local``) is on loopback.
+    """
     inferred = _infer_host(node, files)
     if inferred is None and is_local and len(files) == 1:
         return _LOOPBACK
@@ -130,9 +140,7 @@ def ui_addresses(files: Iterable[NodeFiles], outside: AddressMap) -> list[Addres
 def _infer_host(node: NodeFiles, files: list[NodeFiles]) -> str | None:
     """Infer the host of a node that listens on all interfaces. Return ``None`` if it is ambiguous.
 
-    A node without a cluster is on loopback. Otherwise ``cluster.advertise`` decides. Without that, the host is among
-    those in the other nodes' routes: the one with this node's name, else the one that this node's own routes omit,
-    because a node does not list itself.
+    A node without a cluster is on loopback. Otherwise ``cluster.advertise`` decides, and without that the routes.
     """
     if not isinstance(node.nats_config, Seen):
         return _LOOPBACK
@@ -145,22 +153,51 @@ def _infer_host(node: NodeFiles, files: list[NodeFiles]) -> str | None:
     if advertised is not None:
         advertised_host, _ = advertised
         return advertised_host
+    return _host_from_routes(node, config, cluster, [other for other in files if other is not node])
 
-    other_nodes = [other for other in files if other is not node]
-    route_port = cluster.listen.port if cluster.listen else None
-    candidates = {(route.host, route.port) for route in _all_routes(other_nodes) if route_port in {None, route.port}}
-    if config.server_name and all(other.server_name != node.server_name for other in other_nodes):
-        name = config.server_name.value.lower()
-        hosts_with_name = {host for host, _ in candidates if host.partition(".")[0].lower() == name}
-        if len(hosts_with_name) == 1:
-            return hosts_with_name.pop()
+
+def _host_from_routes(
+    node: NodeFiles, config: NatsConfig, cluster: ClusterBlock, other_nodes: list[NodeFiles]
+) -> str | None:
+    """Find a node's host among the routes of the other nodes. ``config`` and its ``cluster`` block are the node's.
+
+    Take the host that is named like the node. Else take the only one that the node's own routes omit, because a node
+    does not list itself. Else take loopback if all routes use it. Return ``None`` if no rule applies.
+    """
+    candidates = _routes_to_same_port(cluster, other_nodes)
+    named_host = _host_named_like(node, config, other_nodes, _hosts_of(candidates))
+    if named_host is not None:
+        return named_host
+
     own_routes = {(route.host, route.port) for route in cluster.routes}
-    omitted_hosts = {host for host, _ in candidates - own_routes}
+    omitted_hosts = _hosts_of(candidates - own_routes)
     # a route that could not be read may lead to any of the candidates
-    if len(omitted_hosts) == 1 and config.lacking("cluster.routes") is None:
+    are_own_routes_known = config.lacking("cluster.routes") is None
+    if len(omitted_hosts) == 1 and are_own_routes_known:
         return omitted_hosts.pop()
-    all_hosts = {host for host, _ in own_routes | candidates}
-    return _LOOPBACK if _are_all_loopback(all_hosts) else None
+    return _LOOPBACK if _are_all_loopback(_hosts_of(own_routes | candidates)) else None
+
+
+def _routes_to_same_port(cluster: ClusterBlock, nodes: list[NodeFiles]) -> set[tuple[str, int]]:
+    """Return host and port of the routes of ``nodes`` that use the port of a ``cluster`` block; all if it has none."""
+    route_port = cluster.listen.port if cluster.listen else None
+    return {(route.host, route.port) for route in _all_routes(nodes) if route_port in {None, route.port}}
+
+
+def _hosts_of(addresses: set[tuple[str, int]]) -> set[str]:
+    return {host for host, _ in addresses}
+
+
+def _host_named_like(node: NodeFiles, config: NatsConfig, other_nodes: list[NodeFiles], hosts: set[str]) -> str | None:
+    """Return the only one of ``hosts`` that begins with the node's server name, as node1.example.com does for node1.
+
+    Return ``None`` if there are none or several, or if another node has the same server name.
+    """
+    if not config.server_name or any(other.server_name == node.server_name for other in other_nodes):
+        return None
+    name = config.server_name.value.lower()
+    hosts_with_name = {host for host in hosts if host.partition(".")[0].lower() == name}
+    return hosts_with_name.pop() if len(hosts_with_name) == 1 else None
 
 
 def _are_all_loopback(hosts: set[str]) -> bool:

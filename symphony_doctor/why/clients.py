@@ -50,24 +50,18 @@ def known_users(context: RequestContext) -> list[KnownUser]:
     account, or if a server has ended its latest connection for a fault.
     """
     given_user = context.live.user
-    account = context.complaint.account
-    subscriber_jwts: set[str] = set()
-    for hop in context.live.hops:
-        subscriber_jwts.update(peer.jwt for _, peer in clients_in(hop.clients))
+    subscriber_jwts = _subscriber_jwts(context)
     connections = _latest_connections(context)
     user_count_by_account = Counter(account_of(user) for _, user in connections)
 
     users = []
     if given_user is not None:
-        given_peers = [peer for peer, user in connections if user.subject == given_user.subject]
-        given_peer = given_peers[0] if given_peers else None
-        users.append(KnownUser(given_user, account, Involvement.CERTAIN, given_peer))
+        given_peer = _connection_of(given_user, connections)
+        users.append(KnownUser(given_user, context.complaint.account, Involvement.CERTAIN, given_peer))
     for peer, user in connections:
         is_subscriber = peer.jwt in subscriber_jwts
-        is_in_account_of_given = given_user is not None and account_of(user) == account
-        is_other_subscriber = is_subscriber and user != given_user
-        if is_in_account_of_given and not is_other_subscriber:
-            continue  # the sender is known, so of the other users in its account only the subscribers matter
+        if _is_ruled_out_by_given_user(context, user, is_subscriber=is_subscriber):
+            continue
         is_only_user = user_count_by_account[account_of(user)] == 1
         is_likely = is_subscriber or is_only_user or was_ended_for_fault(peer)
         involvement = Involvement.LIKELY if is_likely else Involvement.UNKNOWN
@@ -75,29 +69,63 @@ def known_users(context: RequestContext) -> list[KnownUser]:
     return users
 
 
+def _subscriber_jwts(context: RequestContext) -> set[str]:
+    """Return the JWTs of the clients that subscribe to the request's subject, in any account on its path."""
+    jwts: set[str] = set()
+    for hop in context.live.hops:
+        jwts.update(peer.jwt for _, peer in clients_in(hop.clients))
+    return jwts
+
+
+def _connection_of(wanted: Jwt, connections: list[tuple[Peer, Jwt]]) -> Peer | None:
+    """Return the first of the ``connections`` whose user has the same public key as ``wanted``, or ``None``."""
+    return next((peer for peer, user in connections if user.subject == wanted.subject), None)
+
+
+def _is_ruled_out_by_given_user(context: RequestContext, user: Jwt, *, is_subscriber: bool) -> bool:
+    """Tell whether a connected user needs no entry of its own, because ``--as`` has named the sender.
+
+    If the sender is known, another user of the same account matters only as a subscriber of the request's subject.
+    """
+    sender = context.live.user
+    if sender is None or account_of(user) != context.complaint.account:
+        return False
+    return not is_subscriber or user == sender
+
+
 def _latest_connections(context: RequestContext) -> list[tuple[Peer, Jwt]]:
     """Return the latest open or recently closed connection of each user, with the user's decoded JWT.
 
     Only the users of the accounts that the request reaches count. They are told apart and sorted by account and name.
     """
-    live = context.live
-    accounts_on_path = {context.complaint.account, *(hop.account for hop in live.hops)}
-    peers = [peer for _, peer in clients_in(live.closed) if _is_recent(context, peer)]
-    for responses in (live.clients, live.exporter_clients, *(hop.clients for hop in live.hops)):
-        peers += [peer for _, peer in clients_in(responses)]
-    # oldest first, so that a later connection replaces an earlier one in the dictionaries below
-    peers.sort(key=lambda peer: peer.start.timestamp() if peer.start else 0.0)
-
-    latest_peer_by_jwt = {peer.jwt: peer for peer in peers}
+    accounts_on_path = {context.complaint.account, *(hop.account for hop in context.live.hops)}
     connection_by_user = {}
-    for peer in peers:
-        if latest_peer_by_jwt[peer.jwt] is not peer:
-            continue  # decode each JWT only once, because that verifies its signature
+    # oldest first, so that a later connection of a user replaces an earlier one
+    for peer in _latest_of_each_jwt(_open_and_recent_connections(context)):
         user = user_in(peer.jwt)
         if user is not None and account_of(user) in accounts_on_path:
             user_name = user.name or user.subject
             connection_by_user[account_of(user), user_name] = peer, user
     return [connection_by_user[account_and_name] for account_and_name in sorted(connection_by_user)]
+
+
+def _open_and_recent_connections(context: RequestContext) -> list[Peer]:
+    """Return the recently closed client connections, and all open ones that were read for the request."""
+    live = context.live
+    peers = [peer for _, peer in clients_in(live.closed) if _is_recent(context, peer)]
+    for responses in (live.clients, live.exporter_clients, *(hop.clients for hop in live.hops)):
+        peers += [peer for _, peer in clients_in(responses)]
+    return peers
+
+
+def _latest_of_each_jwt(peers: list[Peer]) -> list[Peer]:
+    """Return the latest connection that was made with each JWT, the oldest of these first.
+
+    Decoding a JWT verifies its signature, which is slow, so each should be decoded only once.
+    """
+    oldest_first = sorted(peers, key=lambda peer: peer.start.timestamp() if peer.start else 0.0)
+    latest_by_jwt = {peer.jwt: peer for peer in oldest_first}
+    return [peer for peer in oldest_first if latest_by_jwt[peer.jwt] is peer]
 
 
 def account_of(user: Jwt) -> str:
@@ -120,20 +148,30 @@ def recently_disconnected(context: RequestContext) -> Iterator[tuple[str, Peer, 
     If the complaint names an account, or ``--as`` a user, only their connections count. The yielded user is ``None`` if
     the client had no valid JWT.
     """
-    account = context.complaint.account
     given_user = context.live.user
     for node, peer in clients_in(context.live.closed):
-        is_health_check = not peer.name and not peer.jwt
-        if is_health_check or not was_ended_for_fault(peer) or not _is_recent(context, peer):
+        if _is_health_check(peer) or not was_ended_for_fault(peer) or not _is_recent(context, peer):
             continue
         user = user_in(peer.jwt)
-        is_of_account = not account
-        if account and user is not None:
-            # a faulty JWT can name a wrong account, so the account whose key has signed it counts too
-            is_of_account = account == account_of(user) or account in _signing_accounts(context, user)
         is_of_user = given_user is None or given_user == user
-        if is_of_account and is_of_user:
+        if _fits_account_of_complaint(context, user) and is_of_user:
             yield node, peer, user
+
+
+def _is_health_check(peer: Peer) -> bool:
+    """Tell whether a connection has sent neither a name nor a JWT, like that of a check of the port."""
+    return not peer.name and not peer.jwt
+
+
+def _fits_account_of_complaint(context: RequestContext, user: Jwt | None) -> bool:
+    """Tell whether a user belongs to the account of the complaint. Anybody does if the complaint names none.
+
+    A faulty JWT can name a wrong account, so the account whose key has signed it counts too.
+    """
+    account = context.complaint.account
+    if not account:
+        return True
+    return user is not None and (account == account_of(user) or account in _signing_accounts(context, user))
 
 
 def _signing_accounts(context: RequestContext, user: Jwt) -> list[str]:

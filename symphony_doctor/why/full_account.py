@@ -18,8 +18,8 @@ _MAX_NAMED: Final = 3
 def filling_of_account(context: RequestContext, *, is_file: bool, replicas: int) -> Filling:
     """Describe the account's largest streams on disk (``is_file``) or in memory, with a remedy that frees room.
 
-    Only streams with this number of ``replicas`` count; all do for 0. If the largest is the stream of the request, its
-    contents are described too.
+    Only streams with this number of ``replicas`` count, or all streams if it is 0. If the largest stream is the one
+    of the request, describe its contents too.
     """
     states = []
     are_all_seen = not gaps_in_streams(context) and not unanswered_streams(context)

@@ -48,6 +48,7 @@ from symphony_doctor.why.responses import (
     Hop,
     LiveEvidence,
     Response,
+    Share,
     answered,
     parsed,
     subscriptions_in,
@@ -114,9 +115,7 @@ class Inquiry:
         await self.log_in_to_system()
         await self._read_connections(account)
 
-        # a trace needs a login to the account. With one, a sample subject of the stream can replace a missing subject
-        can_log_in = given or self._access.has_key(account, self._cluster)
-        subject = complaint.traced_subject(self._cluster) if can_log_in else complaint.subject
+        subject = self._subject_to_follow(complaint, given)
         is_traceable = False
         if subject:
             is_traceable = await self._follow_subject(account, subject)
@@ -139,7 +138,21 @@ class Inquiry:
 
         # the named key or object, and the contents of a full stream
         await StoredInquiry(complaint, self._cluster, self._reading_client).read(live, user_client)
-        if self._cluster.stream(account, complaint.stream) is None:
+        await self._read_consumers(complaint, user_client, consumer_list_subject)
+
+    def _subject_to_follow(self, complaint: Complaint, given: Credentials | None) -> str:
+        """Return the complaint's subject. If it has none, a sample subject of its stream can stand in for a trace.
+
+        A trace needs a login to the account, so without ``given`` credentials or a key there is no such substitute.
+        """
+        can_log_in = given or self._access.has_key(complaint.account, self._cluster)
+        return complaint.traced_subject(self._cluster) if can_log_in else complaint.subject
+
+    async def _read_consumers(
+        self, complaint: Complaint, user_client: Client | None, consumer_list_subject: str
+    ) -> None:
+        """Read the consumers of the complaint's stream through the system account, or else as the account's user."""
+        if self._cluster.stream(complaint.account, complaint.stream) is None:
             return  # only a known stream can be asked for its consumers
         if self._system_clients:
             await self._read_consumers_as_system(complaint)
@@ -360,10 +373,15 @@ class Inquiry:
             return self._live.lacking
         account = str(options.get("acc", ""))
         if account and node.name not in self._live.in_effect(account):
-            # CONNZ with ``acc`` would make this server load the account. An account that is not loaded has no clients,
-            # so the earlier ACCOUNTZ response stands in: it lists none, or has the reason for a failure
+            # This server has not loaded the account, and a request with the option ``acc`` would make it do so.
+            # Such an account has no clients anyway. So return the server's earlier response about the account,
+            # which lists no clients either, or has the reason why that request failed.
             return self._live.accounts[account][node.name]
-        response = await _call(client, f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}", **options)
+        subject = f"$SYS.REQ.SERVER.{node.server.value.server_id}.{endpoint}"
+        return self._evaluate_response(node, endpoint, await _call(client, subject, **options))
+
+    def _evaluate_response(self, node: Node, endpoint: str, response: Evidence[Response]) -> Evidence[Response]:
+        """Return a server's response to a monitoring request, or a failure if it has an error. Remember a timeout."""
         if isinstance(response, Missing) and response.reason is Reason.TIMED_OUT:
             self._timed_out[node.name] = response
         # ACCOUNTZ returns an error for an account that is merely not loaded
@@ -384,23 +402,27 @@ class Inquiry:
             live.claims[account_key] = (claims_of(newest).get("nats") or {}) | validity
 
     async def _read_exporters(self, complaint: Complaint) -> None:
-        """Read the accounts from which the complaint's account imports the request's subject.
+        """Read the accounts from which the complaint's account imports something that the request needs.
 
         Following the subject reaches only the accounts whose import is in effect. This also reads the exporter of a
-        broken import. If the stream copies from another account, all imports count.
+        broken import.
+        """
+        exporters = list(dict.fromkeys(share.account for share in self._relevant_imports(complaint)))
+        for exporter in exporters[:_MAX_HOPS]:
+            await self._read_account(exporter)
+
+    def _relevant_imports(self, complaint: Complaint) -> list[Share]:
+        """Return the imports in the JWT of the complaint's account that overlap the request's subject.
+
+        If the complaint's stream copies from another account, return all imports. Those of the consumer API come
+        first, because a mirror or a source needs that API.
         """
         declared = self._live.declared(complaint.account) or AccountState()
         origins = origins_of(self._cluster.stream(complaint.account, complaint.stream))
-        has_external_origin = any(origin.api_prefix for origin in origins)
-        if has_external_origin:
-            # a mirror or a source needs the consumer API, so those imports come first
-            imports = sorted(declared.imports, key=lambda share: "CONSUMER" not in share.subject)
-        else:
-            subjects = [hop.subject for hop in self._live.hops if hop.account == complaint.account]
-            imports = [share for share in declared.imports if any_overlap((share.local,), subjects)]
-        exporters = list(dict.fromkeys(share.account for share in imports))
-        for exporter in exporters[:_MAX_HOPS]:
-            await self._read_account(exporter)
+        if any(origin.api_prefix for origin in origins):
+            return sorted(declared.imports, key=lambda share: "CONSUMER" not in share.subject)
+        subjects = [hop.subject for hop in self._live.hops if hop.account == complaint.account]
+        return [share for share in declared.imports if any_overlap((share.local,), subjects)]
 
     async def _account_jwts(self, account_key: str) -> list[bytes]:
         """Return the JWTs of an account from the first source that has one; empty if none has.
@@ -434,8 +456,22 @@ class Inquiry:
         live = self._live
         await self._read_account(account)
         path = [(account, mapped) for mapped in mapped_subjects(live.account_states(account), subject)]
+        are_accounts_known = await self._walk_imports(path)
+        if not subscriptions_in(live.hops[-1].subscriptions):
+            last_account, _ = path[-1]
+            await self._look_for_intended_subscribers(account, last_account, subject)
+
+        are_subjects_plain = _is_plain(subject) and all(_is_plain(hop_subject) for _, hop_subject in path)
+        is_path_complete = are_accounts_known and len(path) <= _MAX_HOPS
+        return is_path_complete and are_subjects_plain
+
+    async def _walk_imports(self, path: list[tuple[str, str]]) -> bool:
+        """Read each hop of ``path``, an account and a subject, and append the hops to which its service imports lead.
+
+        The appended hops are visited too, up to a limit. Return whether a server has reported each visited account.
+        """
+        live = self._live
         are_accounts_known = True
-        # the loop appends the target of each import to the path, and so visits it later
         for hop_account, hop_subject in islice(path, _MAX_HOPS):
             await self._read_account(hop_account)
             states = live.account_states(hop_account)
@@ -446,19 +482,18 @@ class Inquiry:
             for target in import_targets(states, hop_subject):
                 if target not in path:
                     path.append(target)
+        return are_accounts_known
 
-        last_hop = live.hops[-1]
-        if not subscriptions_in(last_hop.subscriptions):
-            last_account, _ = path[-1]
-            await self._read_other_subscriptions(last_account, subject)
-            if last_account != account:
-                live.exporter_clients = await self.ask_each_server(
-                    "CONNZ", acc=last_account, limit=_MAX_CLIENTS, auth=True
-                )
+    async def _look_for_intended_subscribers(self, sending_account: str, last_account: str, subject: str) -> None:
+        """Read the subscriptions that a client may have meant, in the account where its message found no subscriber.
 
-        are_subjects_plain = _is_plain(subject) and all(_is_plain(hop_subject) for _, hop_subject in path)
-        is_path_complete = are_accounts_known and len(path) <= _MAX_HOPS
-        return is_path_complete and are_subjects_plain
+        If the message got there through an import, read the connections of that account too.
+        """
+        await self._read_other_subscriptions(last_account, subject)
+        if last_account != sending_account:
+            self._live.exporter_clients = await self.ask_each_server(
+                "CONNZ", acc=last_account, limit=_MAX_CLIENTS, auth=True
+            )
 
     async def _read_hop(self, account: str, subject: str) -> Hop:
         """Read the subscriptions to a subject and their clients. Without an account, the clients are not filtered."""
@@ -574,15 +609,25 @@ async def _trace(client: Client, subject: str) -> Evidence[list[Event]]:
         events.extend(new_report.events)
         # the report of the first server, which got the message from the client, can come last
         has_first_server = any(event.type == "in" and event.kind == CLIENT for event in events)
-        # ``hops`` counts the servers to which one has forwarded the message; each reports, as does the first
+        # ``hops`` is the number of servers to which the reporting server has forwarded the message. Each of them
+        # reports too, so the total number of reports is the sum of all hops plus one for the first server.
         return has_first_server and len(reports) > sum(report.hops for report in reports)
 
     try:
         await client.trace(subject, add_report)
     except StepError as error:
         return error.failure
-    for event in events:
-        # an older server, or a limit of the user, ends a trace early
-        if event.error and (event.type == "in" or event.kind == ROUTE):
-            return Missing.of(Reason.NOT_READ, "the message trace", f"has ended: {event.error}")
+    if reason := _why_trace_ended_early(events):
+        return Missing.of(Reason.NOT_READ, "the message trace", f"has ended: {reason}")
     return Seen(events, "message trace")
+
+
+def _why_trace_ended_early(events: list[Event]) -> str:
+    """Return the first error with which a server refused a traced message, or did not route it; else an empty string.
+
+    That happens with an older server, or because of a limit of the user.
+    """
+    for event in events:
+        if event.error and (event.type == "in" or event.kind == ROUTE):
+            return event.error
+    return ""

@@ -41,12 +41,17 @@ def advisories_link(context: RequestContext) -> Iterator[Note]:
     yield from _refusal_causes(context, advisories, listened)
     yield from _loss_causes(context, advisories, listened)
 
+    # some failures cause no advisory, so even a complete list without errors does not prove that all is well
+    if _was_nothing_reported(evidence, listened):
+        yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
+
+
+def _was_nothing_reported(evidence: Evidence[list[Event]], listened: Listened) -> bool:
+    """Tell whether `--listen` received all advisories, but saw no error in them and no response to a write."""
     are_all_seen = isinstance(evidence, Seen) and not evidence.lacking
     has_seen_responses = any(write.response for write in listened.writes)
-    has_seen_errors = any(advisory.error for advisory in advisories)
-    # some failures cause no advisory, so even a complete list without errors does not rule out this link
-    if are_all_seen and not has_seen_responses and not has_seen_errors:
-        yield Note(_NOT_REPORTED, state=LinkState.NOT_SEEN)
+    has_seen_errors = any(advisory.error for advisory in items_of(evidence))
+    return are_all_seen and not has_seen_responses and not has_seen_errors
 
 
 def _describe_advisory(event: Event) -> str:
@@ -70,10 +75,15 @@ def _write_notes(listened: Listened) -> Iterator[Note]:
 
 
 def _refusal_causes(context: RequestContext, advisories: Sequence[Event], listened: Listened) -> Iterator[Note]:
-    """Yield as causes the first API request and the first write that the servers refused during `--listen`.
+    """Yield as causes the first API request and the first write that the servers refused during `--listen`."""
+    yield from _refused_request_cause(context, advisories)
+    yield from _refused_write_cause(context, listened)
 
-    A refusal is a certain cause if it has the user's error. For an API request, that error must not be a routine one,
-    which working clients get too.
+
+def _refused_request_cause(context: RequestContext, advisories: Sequence[Event]) -> Iterator[Note]:
+    """Yield the first API request that the servers refused as a cause.
+
+    The cause is certain if it has the error that the user reported, unless working clients get that error too.
     """
     refused_requests = [advisory for advisory in advisories if advisory.error]
     if refused_requests:
@@ -83,6 +93,9 @@ def _refusal_causes(context: RequestContext, advisories: Sequence[Event], listen
         title = f"The servers refuse {request.subject} of {request.client.label}: {request.error}"
         yield fault_note(title, error.advice or "Correct this request in the client", is_sure=is_sure)
 
+
+def _refused_write_cause(context: RequestContext, listened: Listened) -> Iterator[Note]:
+    """Yield the first write that the stream refused as a cause. It is certain if the user reported the same error."""
     refused_writes = [write for write in listened.writes if write.response not in {"", STORED, DUPLICATE}]
     if refused_writes:
         write = refused_writes[0]
@@ -95,10 +108,7 @@ def _loss_causes(context: RequestContext, advisories: Sequence[Event], listened:
     """Yield as possible causes a deletion of the complaint's stream or consumer, and messages that were given up."""
     stream = context.complaint.stream
     consumer = context.complaint.consumer
-    deletion_count = 0
-    for advisory in advisories:
-        if advisory.action == "delete" and advisory.stream == stream and advisory.consumer == consumer:
-            deletion_count += 1
+    deletion_count = _count_deletions(advisories, stream, consumer)
     if deletion_count:
         label = f"Consumer {consumer}" if consumer else f"Stream {stream}"
         title = f"{label} was deleted {plural(deletion_count, 'time')} in {listened.seconds:g} s"
@@ -113,6 +123,12 @@ def _loss_causes(context: RequestContext, advisories: Sequence[Event], listened:
         yield possible_cause(f"Consumer {loss.consumer} of stream {loss.stream} has given up messages", fix)
 
 
+def _count_deletions(advisories: Sequence[Event], stream: str, consumer: str) -> int:
+    """Count the advisories that report the deletion of a consumer, or of the stream if ``consumer`` is empty."""
+    deletions = [advisory for advisory in advisories if advisory.action == "delete"]
+    return sum((deletion.stream, deletion.consumer) == (stream, consumer) for deletion in deletions)
+
+
 def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]:
     """Yield the reasons why pulls were not seen, each once."""
     reasons = [listened.pulls_lacking, *(watched.lacking for watched in listened.consumers.values())]
@@ -121,11 +137,7 @@ def _unseen_pulls(context: RequestContext, listened: Listened) -> Iterator[Note]
 
 
 def _summary_phrases(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
-    """Yield phrases on the pulls, the stored messages and the API errors during `--listen`.
-
-    ``evidence`` has the advisories, which report API errors. If they are incomplete, the error counters of the servers
-    stand in, unless the doctor's own requests may have raised these.
-    """
+    """Yield phrases on the pulls, the stored messages and the API errors during `--listen`."""
     complaint = context.complaint
     for consumer_name, pull_count in _pulls_by_consumer(context, listened).most_common(3):
         pulls = plural(pull_count, "pull") if pull_count else "no pull"
@@ -135,6 +147,16 @@ def _summary_phrases(context: RequestContext, evidence: Evidence[list[Event]], l
     if stored_count is not None:
         messages = plural(stored_count, "message") if stored_count else "no message"
         yield f"{complaint.stream} stored {messages}"
+    yield from _api_error_phrases(context, evidence, listened)
+
+
+def _api_error_phrases(context: RequestContext, evidence: Evidence[list[Event]], listened: Listened) -> Iterator[str]:
+    """Yield a phrase if the advisories in ``evidence`` report no API error, or if the servers have counted some.
+
+    The counters of the servers are used only if the advisories are incomplete, and only if none of the doctor's own
+    requests has failed, because those raise the counters too.
+    """
+    complaint = context.complaint
 
     if isinstance(evidence, Seen) and not evidence.lacking:
         if not any(advisory.error for advisory in evidence.value):

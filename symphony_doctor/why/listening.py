@@ -80,10 +80,7 @@ class _Advisories:
         await client.listen(_ADVISORIES, self._receive)
 
     def _receive(self, message: Message) -> None:
-        """Pass an advisory to the watches, and keep it if it reports an error, a loss or a deletion.
-
-        Advisories about the doctor's own requests are ignored. Of an API response, only the error text is kept.
-        """
+        """Pass an advisory to the watches, and keep it if it is relevant. Ignore those on the doctor's own requests."""
         event = parsed(message.data, Event) or Event()
         if event.client.name.startswith(OWN_NAME):
             return
@@ -91,6 +88,13 @@ class _Advisories:
             self.has_changes = True
         for watch in self.watches:
             watch.notice(event)
+        self._keep_if_relevant(event)
+
+    def _keep_if_relevant(self, event: Event) -> None:
+        """Keep an advisory that reports an error, a loss or a deletion. Beyond a limit, note that some are missing.
+
+        Of an API response in the advisory, only the error text is kept.
+        """
         response = parsed(event.response, Response) or Response()
         error = response.error
         is_worth_keeping = error or event.type.endswith(_LOSSES) or event.action == "delete"
@@ -358,22 +362,34 @@ def with_refusal(complaint: Complaint, live: LiveEvidence) -> Complaint:
     if complaint.stream:
         advisories[:] = [advisory for advisory in advisories if _stream_of(advisory) in {"", complaint.stream}]
     _sort_by_relevance(advisories, user_error)
-    if not advisories or not advisories[0].error:
-        return complaint  # refusals are sorted first, so there is none
-
-    refusal = advisories[0]
-    refusal_error = known_error(refusal.error) or KnownError()
-    is_publish = complaint.subject and not complaint.subject.startswith("$")
-    # another error does not fit if working clients get it too, or if the user publishes, which causes no advisory
-    if refusal_error != user_error and (refusal_error.is_routine or is_publish):
+    # refusals are sorted first
+    if not advisories or not _is_fitting_refusal(advisories[0], complaint, user_error):
         return complaint
 
-    user_error_blames_setting = (
-        user_error is not None and not user_error.is_transient and kinds_that_cause(complaint.error)
-    )
-    if not user_error_blames_setting:
+    refusal = advisories[0]
+    if not _blames_setting(complaint, user_error):
         complaint = replace(complaint, error=refusal.error)
     return complaint.with_names_in(refusal.subject)
+
+
+def _is_fitting_refusal(advisory: Event, complaint: Complaint, user_error: KnownError | None) -> bool:
+    """Tell whether an advisory reports a refused API request that can be the one of the complaint.
+
+    It can if it has the error that the user reported. With another error, it cannot if working clients get that
+    error too, or if the user complains about a publish, which causes no advisory.
+    """
+    if not advisory.error:
+        return False
+    refusal_error = known_error(advisory.error) or KnownError()
+    if refusal_error == user_error:
+        return True
+    is_publish = complaint.subject and not complaint.subject.startswith("$")
+    return not (refusal_error.is_routine or is_publish)
+
+
+def _blames_setting(complaint: Complaint, user_error: KnownError | None) -> bool:
+    """Tell whether the error that the user reported is a lasting one that a known kind of setting causes."""
+    return user_error is not None and not user_error.is_transient and bool(kinds_that_cause(complaint.error))
 
 
 def _sort_by_relevance(advisories: list[Event], user_error: KnownError | None) -> None:

@@ -44,7 +44,6 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> It
 
     A specific cause comes first, then the findings of checks, then the state of the connection to the origin.
     """
-    state = retention.led_state(stream)
     upstream = _upstream_state(stream, origin.name)
     findings = list(context.link_notes("mirror"))
     # ``active`` is negative if there has never been any contact
@@ -52,7 +51,7 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> It
 
     yield from _judge_origin_settings(context, stream, origin, is_broken=bool(findings or has_no_contact))
     yield from findings
-    # JS028 reports filters that match nothing; those of consumers do not belong here
+    # the check JS028 reports subject filters that match nothing. Take those of streams, and skip those of consumers
     yield from (note for note in context.finding_notes("JS028") if _is_stream_finding(note))
 
     if upstream is None:
@@ -61,10 +60,16 @@ def _judge_origin(context: RequestContext, stream: Stream, origin: Origin) -> It
         title = f"{stream.name} has no contact with its origin {origin.name}"
         yield fault_note(title, "Examine the origin with --stream", upstream.error or "", is_sure=bool(upstream.error))
     else:
-        yield Note(f"{plural(upstream.lag, 'message')} behind {origin.name}")
-        is_in_same_account = not origin.api_prefix
-        if state is not None and is_in_same_account:
-            yield from _suspect_recreated_origin(context, state, origin.name)
+        yield from _judge_lag(context, stream, origin, upstream)
+
+
+def _judge_lag(context: RequestContext, stream: Stream, origin: Origin, upstream: UpstreamState) -> Iterator[Note]:
+    """Yield how far a stream is behind its origin, and whether an origin in the same account seems recreated."""
+    yield Note(f"{plural(upstream.lag, 'message')} behind {origin.name}")
+    state = retention.led_state(stream)
+    is_in_same_account = not origin.api_prefix
+    if state is not None and is_in_same_account:
+        yield from _suspect_recreated_origin(context, state, origin.name)
 
 
 def _judge_origin_settings(
@@ -78,29 +83,41 @@ def _judge_origin_settings(
     if not origin.api_prefix:
         if is_broken:
             yield from _judge_origin_in_account(context, stream, origin)
-        return
-
-    # an API prefix with $JS. leads to another domain, unless the account imports it
-    request = origin.request_subject(origin.api_prefix)
-    is_in_other_domain = origin.api_prefix.startswith("$JS.") and not imports_for(context, stream.account, request)
-    if is_in_other_domain:
+    elif _is_in_other_domain(context, stream, origin):
         if is_broken:
             title = f"{stream.name} gets no response from the JetStream domain in {origin.api_prefix}"
             yield possible_cause(
                 title, DOMAIN_FIX, f"The stream has {origin.field}.external.api = {origin.api_prefix}."
             )
-        return
+    elif is_broken or _may_be_stuck(stream, origin) or _needs_imports(context, stream.account):
+        yield from _judge_imports_from_origin(context, stream, origin)
 
+
+def _is_in_other_domain(context: RequestContext, stream: Stream, origin: Origin) -> bool:
+    """Tell whether an origin is in another JetStream domain: its API prefix begins with $JS. and is not imported."""
+    request = origin.request_subject(origin.api_prefix)
+    return origin.api_prefix.startswith("$JS.") and not imports_for(context, stream.account, request)
+
+
+def _may_be_stuck(stream: Stream, origin: Origin) -> bool:
+    """Tell whether a stream is behind its origin, or has never stored a message."""
     state = retention.led_state(stream)
     upstream = _upstream_state(stream, origin.name)
-    is_behind = upstream is not None and upstream.lag
+    is_behind = upstream is not None and bool(upstream.lag)
     has_copied_nothing = state is not None and not state.last_sequence
-    if is_broken or is_behind or has_copied_nothing or _needs_imports(context, stream.account):
-        yield from _judge_request_import(context, stream, origin)
-        yield from _judge_delivery_import(context, stream, origin)
-        # flow control begins only after many messages, so its import is suspect only after a lag or an error about it
-        if upstream and (upstream.lag or "flow control" in str(upstream.error)):
-            yield from _judge_needed_import(context, stream, "$JS.FC.>", "service", "")
+    return is_behind or has_copied_nothing
+
+
+def _judge_imports_from_origin(context: RequestContext, stream: Stream, origin: Origin) -> Iterator[Note]:
+    """Yield notes on the imports that a stream needs to copy from another account: requests, messages, flow control.
+
+    Flow control begins only after many messages, so its import is judged only after a lag or an error about it.
+    """
+    yield from _judge_request_import(context, stream, origin)
+    yield from _judge_delivery_import(context, stream, origin)
+    upstream = _upstream_state(stream, origin.name)
+    if upstream and (upstream.lag or "flow control" in str(upstream.error)):
+        yield from _judge_needed_import(context, stream, "$JS.FC.>", "service", "")
 
 
 def _needs_imports(context: RequestContext, account: str) -> bool:

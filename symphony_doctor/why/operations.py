@@ -101,17 +101,24 @@ def library_reads(complaint: Complaint, stream: Stream | None) -> Iterator[tuple
 
     yield f"$JS.API.STREAM.INFO.{stream_name}", None
     has_valid_entry = complaint.object or is_valid_key(complaint.key)
-    if stream is None or not has_valid_entry:
-        return
-    # for a mirror of another account or domain, libraries use the subjects of its origin (nats.go, mapStreamToKVS)
+    if stream is not None and has_valid_entry:
+        yield _entry_read(complaint, stream)
+
+
+def _entry_read(complaint: Complaint, stream: Stream) -> tuple[str, dict[str, str] | None]:
+    """Return the subject and the JSON body with which a library reads the last message of a key or an object.
+
+    It uses a direct get if the bucket's stream allows that. If the bucket mirrors one in another account or domain,
+    the entry has the subject that it has in the origin (nats.go, mapStreamToKVS).
+    """
+    stream_name = complaint.stream
     origin_name = stream.config.mirror or ""
     is_external_mirror = origin_name.startswith("KV_") and retention.setting(stream.config, "mirror.external.api")
     addressed_stream = origin_name if is_external_mirror else stream_name
     entry_subject = subject_of(addressed_stream, complaint.entry)
     if retention.setting(stream.config, "allow_direct"):
-        yield f"$JS.API.DIRECT.GET.{stream_name}.{entry_subject}", None
-    else:
-        yield f"$JS.API.STREAM.MSG.GET.{stream_name}", {"last_by_subj": entry_subject}
+        return f"$JS.API.DIRECT.GET.{stream_name}.{entry_subject}", None
+    return f"$JS.API.STREAM.MSG.GET.{stream_name}", {"last_by_subj": entry_subject}
 
 
 def api_subjects(complaint: Complaint, stream: Stream | None) -> Iterator[str]:

@@ -68,16 +68,16 @@ def complaint_of(pasted: str, given: Complaint) -> Complaint:
     exceptions = _tail([line for line in distinct_lines if _EXCEPTION.search(line)])
     all_with_stack = _exceptions_with_stack(lines, message_indexes)
     exceptions_with_stack = _tail(_distinct_parts(all_with_stack))
-    if known_line := _line_with_known_error(exceptions_with_stack, exceptions, last_lines):
-        error = known_line
-    elif is_short_without_stack:
-        error = whole_text
-    elif exceptions:
-        error = exceptions[-1]
-    else:
-        error = distinct_lines[-1]
+    error = _line_with_known_error(exceptions_with_stack, exceptions, last_lines)
+    if not error:
+        error = whole_text if is_short_without_stack else _last_exception_or_line(exceptions, distinct_lines)
     complaint = _with_names_of_wrappers(given, error, exceptions)
     return replace(complaint, error=error)
+
+
+def _last_exception_or_line(exceptions: Sequence[str], lines: Sequence[str]) -> str:
+    """Return the best guess for the error in a text without a known one: its last exception, else its last line."""
+    return exceptions[-1] if exceptions else lines[-1]
 
 
 def _line_with_known_error(
@@ -122,20 +122,32 @@ def _message_indexes(lines: Sequence[str]) -> Iterator[int]:
             frame_index = index
             continue
         if frame_column is not None:
-            # indentation is measured from the frame's column, because a log can put a prefix before each line
-            is_indented = not line[frame_column : frame_column + 2].strip()
-            # a chat program removes indentation, so the line right after a frame counts too
-            follows_frame = index == frame_index + 1
-            is_python_source = is_indented or (follows_frame and not _EXCEPTION.search(line))
-            if is_python_source:
+            if _is_python_source(line, frame_column, follows_frame=index == frame_index + 1):
                 continue
             frame_column = None
-
-        # other source code is recognised by the line below it, such as "~~^^" or Go's "file.go:12"
-        is_source = index + 1 < len(lines) and _is_below_source(lines[index + 1])
-        is_part_of_stack = is_source or _FRAME.search(line) or _is_below_source(line)
-        if not is_part_of_stack:
+        if not _is_part_of_other_stack(lines, index):
             yield index
+
+
+def _is_python_source(line: str, frame_column: int, *, follows_frame: bool) -> bool:
+    """Tell whether a line below a Python stack frame, which begins at ``frame_column``, is quoted source code.
+
+    Source code is indented further than its frame. That is measured from the frame's column, because a log can put a
+    prefix before each line. A chat program removes indentation, so the line right after the frame counts too, unless
+    it names an exception.
+    """
+    is_indented = not line[frame_column : frame_column + 2].strip()
+    return is_indented or (follows_frame and not _EXCEPTION.search(line))
+
+
+def _is_part_of_other_stack(lines: Sequence[str], index: int) -> bool:
+    """Tell whether a line is a stack frame of another language than Python, source code, or a marker below code.
+
+    Source code is recognised by the line below it, such as ``~~^^`` or Go's ``file.go:12``.
+    """
+    line = lines[index]
+    is_source = index + 1 < len(lines) and _is_below_source(lines[index + 1])
+    return bool(is_source or _FRAME.search(line) or _is_below_source(line))
 
 
 def _exceptions_with_stack(lines: Sequence[str], message_indexes: Sequence[int]) -> list[str]:

@@ -157,11 +157,15 @@ def _links_by_state(result: Result, width: int, *, shows_events: bool) -> Report
     suspect_names = [link.name for link in links if link.has_cause and link.state is not LinkState.FAILED]
     if suspect_names:
         page.wrap([_POSSIBLE_CAUSE, (f" possible cause: {', '.join(suspect_names)}", "")], indent=2, hanging=2)
-    for link in links:
-        has_events = link.name == "advisories" or any(note.is_quotation for note in link.notes)
-        if has_events and shows_events:
+    if shows_events:
+        for link in filter(_has_events, links):
             _add_link(page, link, result.report, verbose=False, shows_settings=False)
     return page
+
+
+def _has_events(link: Link) -> bool:
+    """Tell whether a link shows things that have happened: advisories, or quoted lines of a log."""
+    return link.name == "advisories" or any(note.is_quotation for note in link.notes)
 
 
 def embedded(screen: str, format_: str) -> str:
@@ -209,29 +213,39 @@ def _add_link(page: ReportPage, link: Link, report: Report, *, verbose: bool, sh
     Equal notes of several nodes share a line. With ``verbose``, all notes are shown in full. Otherwise only the first
     (of advisories, the first few) and a few quotations and settings are shown, and long lines are cut.
     """
-    is_advisories = link.name == "advisories"
-    # the causes among the advisories repeat other notes
-    notes = [note for note in link.notes if not (is_advisories and note.cause)]
-    nodes_by_line = by_key((_line_of(note), note.node) for note in notes)
+    nodes_by_line = by_key((_line_of(note), note.node) for note in _notes_to_show(link))
     lines = list(nodes_by_line)
     if not verbose:
-        max_notes = _MAX_ADVISORIES if is_advisories else 1
+        max_notes = _MAX_ADVISORIES if link.name == "advisories" else 1
         lines = _main_lines(lines, max_notes, shows_settings=shows_settings)
 
     for index, line in enumerate(lines):
         is_first = index == 0
         text = one_line(_node_prefix(nodes_by_line[line], report) + line.text)
         if not verbose:
-            gets_two_rows = is_advisories or line.is_quotation or link.name == "read"
-            text = _cut_to_rows(text, page.width, rows=2 if gets_two_rows else 1)
-        if line.is_quotation:
-            symbol = ("!", "yellow")
-        elif line.is_listing and not is_first:
-            symbol = (" ", "")
-        else:
-            symbol = _symbol_of_line(line, link, stands_for_link=is_advisories or not verbose)
+            text = _cut_to_rows(text, page.width, rows=_max_rows(line, link))
+        symbol = _choose_symbol(line, link, is_first=is_first, verbose=verbose)
         heading = link.name if is_first else ""
         page.wrap([symbol, (f" {heading:<11}", ""), (text, "")], indent=2, hanging=13)
+
+
+def _notes_to_show(link: Link) -> list[Note]:
+    """Return the notes of a link. Of the advisories, omit the causes, because these repeat other notes."""
+    return [note for note in link.notes if not (link.name == "advisories" and note.cause)]
+
+
+def _max_rows(line: _Line, link: Link) -> int:
+    """Return the rows that a line may fill without -v: two for a quotation, an advisory or a read, otherwise one."""
+    return 2 if line.is_quotation or link.name in {"advisories", "read"} else 1
+
+
+def _choose_symbol(line: _Line, link: Link, *, is_first: bool, verbose: bool) -> Span:
+    """Return the symbol before a line: a warning for a quotation, none for a further listing, else that of a state."""
+    if line.is_quotation:
+        return ("!", "yellow")
+    if line.is_listing and not is_first:
+        return (" ", "")
+    return _symbol_of_line(line, link, stands_for_link=link.name == "advisories" or not verbose)
 
 
 def _cut_to_rows(text: str, page_width: int, *, rows: int) -> str:
@@ -305,13 +319,20 @@ def _conclusion(result: Result, width: int, *, verbose: bool, is_short: bool = F
     if not verbose and not is_short:
         for other_problem in problems[1:3]:
             page.add((cut(f"Also (-v): {other_problem.title}", page.width), ""))
-    if reasons := _reasons_to_run(result):
-        # `run` needs the credentials of --as if they were the only access to the servers
-        run_command = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
-        page.wrap([(f"{run_command} {', and '.join(reasons)}.", "yellow")])
+    _add_advice_to_run(page, result)
 
     _add_verdict(page, result, has_possible_cause=bool(problems))
     return page
+
+
+def _add_advice_to_run(page: ReportPage, result: Result) -> None:
+    """Add a line that suggests the command `run`, if there are reasons for it.
+
+    If the credentials of --as were the only access to the servers, `run` needs them too, as --creds.
+    """
+    if reasons := _reasons_to_run(result):
+        run_command = doctor_command("run", "--creds", result.user_file) if result.user_file else doctor_command("run")
+        page.wrap([(f"{run_command} {', and '.join(reasons)}.", "yellow")])
 
 
 def _add_verdict(page: ReportPage, result: Result, *, has_possible_cause: bool) -> None:

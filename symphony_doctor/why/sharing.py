@@ -7,7 +7,7 @@ from contextlib import suppress
 from difflib import SequenceMatcher
 from typing import NamedTuple
 
-from symphony_doctor.formats.nats.jwt import JwtError, decode
+from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.model.jetstream import Stream
 from symphony_doctor.model.subjects import covers, overlap
 from symphony_doctor.model.words import cut_middle, first_few
@@ -81,7 +81,8 @@ def _judge_import(
         if refusal := _why_import_is_refused(context, account, declared_import):
             yield fault_note(title, refusal.fix, refusal.detail, node)
         broken_imports = [other for other in all_imports if not _is_in_effect(other, state)]
-        # the check AC011 describes only one broken import of an account, so with several it may be about another
+        # The check AC011 reports imports that are not in effect, but describes only one for each account. If several
+        # are broken, its finding may be about another import than this one.
         if len(broken_imports) == 1:
             yield from context.finding_notes("AC011", about=Complaint(account=account))
         yield from context.finding_notes("AC011", about=Complaint(account=declared_import.account), is_sure=False)
@@ -108,11 +109,7 @@ def _why_import_is_refused(context: RequestContext, importer: str, share: Share)
     exporter_name = context.account_name(share.account)
     exporter = context.live.declared(share.account)
     if exporter is None:
-        is_proven_absent = context.cluster.accounts and context.cluster.account(share.account) is None
-        if not is_proven_absent:
-            return None
-        detail = f"The import has account = {cut_middle(share.account)}, and no node that was read has its JWT."
-        return _ImportRefusal(detail, "Correct the account in the import, or push the JWT of the exporter")
+        return _refusal_without_exporter(context, share)
 
     expires_at = context.live.claims[share.account].get("exp") or 0
     if 0 < expires_at <= context.cluster.observed_at:
@@ -127,6 +124,15 @@ def _why_import_is_refused(context: RequestContext, importer: str, share: Share)
             return _refusal_by_export(context, importer, share, export)
     detail = f"The import has type = {share.type}, and the export has type = {covering_exports[0].type}."
     return _ImportRefusal(detail, "Give both the same type: service for requests, stream for messages without a reply")
+
+
+def _refusal_without_exporter(context: RequestContext, share: Share) -> _ImportRefusal | None:
+    """Return a refusal if the nodes' accounts were read, and the exporter of an import is not among them."""
+    is_proven_absent = context.cluster.accounts and context.cluster.account(share.account) is None
+    if not is_proven_absent:
+        return None
+    detail = f"The import has account = {cut_middle(share.account)}, and no node that was read has its JWT."
+    return _ImportRefusal(detail, "Correct the account in the import, or push the JWT of the exporter")
 
 
 def _refusal_without_export(share: Share, exporter: AccountState, exporter_name: str) -> _ImportRefusal:
@@ -162,13 +168,28 @@ def _refusal_by_export(context: RequestContext, importer: str, share: Share, exp
 
     if not export.token_req:
         return None
+    return _why_activation_is_refused(context, importer, share, export)
+
+
+def _is_revoked(activation: Jwt, importer: str, export: Share) -> bool:
+    """Tell whether an export revokes an activation token of the account ``importer``.
+
+    A revocation names an account, or all with ``*``. It applies to the tokens that were issued up to its time.
+    """
+    revocation_times = [until for key, until in (export.revocations or {}).items() if key in {importer, "*"}]
+    return any((activation.issued_at or 0) <= until for until in revocation_times)
+
+
+def _why_activation_is_refused(context: RequestContext, importer: str, share: Share, export: Share) -> _ImportRefusal:
+    """Explain why an export that requires an activation token refuses the import ``share`` of account ``importer``.
+
+    The token can be missing, revoked or expired. Otherwise the reason only says that the server does not accept it.
+    """
     if not share.token:
         return _ImportRefusal("The export has token_req = true, and the import has no token.", _ACTIVATE)
     with suppress(JwtError):
         activation = decode(share.token, "activation")
-        # a revocation applies to all tokens that were issued up to its time
-        revocation_times = [until for key, until in (export.revocations or {}).items() if key in {importer, "*"}]
-        if any((activation.issued_at or 0) <= until for until in revocation_times):
+        if _is_revoked(activation, importer, export):
             return _ImportRefusal("The revocations of the export include the token of this import.", _ACTIVATE)
         if 0 < (activation.expires_at or 0) <= context.cluster.observed_at:
             return _ImportRefusal("The token of the import has expired.", _ACTIVATE)

@@ -95,15 +95,14 @@ class RemoteBlocks:
 
     def listings(self, folder: str, streams: Sequence[str]) -> list[Listing]:
         """List the blocks of some streams with one request, and return a listing or a failure for each stream."""
-        # the server allows no other names, and the script splits them at spaces
-        safe_names = [name for name in streams if name.isprintable() and " " not in name and folder.isprintable()]
+        safe_names = [name for name in streams if _can_pass_to_script(folder, name)]
         request = (f"B {self._digested} {folder}", f"b {' '.join(safe_names)}")
         answer = self._ask(request) if safe_names else Seen(b"", folder)
         if isinstance(answer, Missing):
             return [answer] * len(streams)
         blocks_by_stream, is_complete = parse_listing(answer.value)
         if not is_complete and len(safe_names) > 1:
-            # ask for each alone, because one directory that cannot be read must not cost the others
+            # ls failed for some stream, but we do not know which. Ask for each alone, so that the others are listed
             return [self.listings(folder, [name])[0] for name in streams]
 
         def listing_of(name: str) -> Listing:
@@ -147,10 +146,7 @@ def parse_listing(answer: bytes) -> tuple[dict[str, tuple[BlockFile, ...] | None
     ``msgs`` is not a directory.
     """
     lines = os.fsdecode(answer).split("\n")
-    digests = {}
-    for match in filter(None, map(_SHA256SUM_LINE.fullmatch, lines)):
-        digest, stream, name = match.groups()
-        digests[stream, name] = digest
+    digests = _parse_digests(lines)
 
     blocks_by_stream: dict[str, list[BlockFile]] = {}
     without_directory = set()
@@ -165,8 +161,25 @@ def parse_listing(answer: bytes) -> tuple[dict[str, tuple[BlockFile, ...] | None
         stream: None if stream in without_directory else _in_order(blocks)
         for stream, blocks in blocks_by_stream.items()
     }
-    is_complete = "+" in lines
+    is_complete = "+" in lines  # the script prints this line if ls has succeeded
     return listings, is_complete
+
+
+def _parse_digests(lines: list[str]) -> dict[tuple[str, str], str]:
+    """Return the digests in the lines of sha256sum, by the names of the stream and of the block file."""
+    digests = {}
+    for match in filter(None, map(_SHA256SUM_LINE.fullmatch, lines)):
+        digest, stream, name = match.groups()
+        digests[stream, name] = digest
+    return digests
+
+
+def _can_pass_to_script(folder: str, stream: str) -> bool:
+    """Tell whether the remote script can take a folder and a stream name. It splits the names at spaces.
+
+    A server never creates a stream whose name has a space or an unprintable character.
+    """
+    return stream.isprintable() and " " not in stream and folder.isprintable()
 
 
 def _in_order(blocks: Iterable[BlockFile]) -> tuple[BlockFile, ...]:

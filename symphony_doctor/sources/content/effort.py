@@ -77,23 +77,35 @@ class Effort:
             raise StoppedError
 
     def checksums(self, size: int, *, has_twin: bool, is_suspect: bool) -> Checksums | None:
-        """Return the function for the checksums of a block, or ``None`` if they are not worth their time.
+        """Return the function that computes the checksums of a block, or ``None`` if they are not worth their time.
 
-        A block ``has_twin`` if another node has the same bytes. Two disks are unlikely to have the same damage.
-        With NumPy, `verify` checks every block. Otherwise, a suspect block is always checked. `verify` also checks each
-        block without a twin, and twins within a budget. A diagnosis checks blocks without a twin within a budget.
+        With NumPy, checksums are fast, so `verify` checks every block. In plain Python they are slow, so only some
+        blocks are checked. A block ``has_twin`` if another node has the same bytes.
         """
         if self.is_requested and self._numpy_checksums is not None:
             return self._numpy_checksums
-        is_required = is_suspect or (self.is_requested and not has_twin)
-        if not is_required:
-            is_twin_in_diagnosis = has_twin and not self.is_requested
-            if is_twin_in_diagnosis or size > self._checksum_budget:
-                return None
-            self._checksum_budget -= size
+        if not self._claim_slow_check(size, has_twin=has_twin, is_suspect=is_suspect):
+            return None
         from symphony_doctor.formats.nats.message_block import plain_checksums  # noqa: PLC0415 - most runs need none
 
         return plain_checksums
+
+    def _claim_slow_check(self, size: int, *, has_twin: bool, is_suspect: bool) -> bool:
+        """Decide whether a block of ``size`` bytes is checked in plain Python. An optional check uses up budget.
+
+        A block that ``has_twin``, the same bytes on another node, matters least: two disks are unlikely to have the
+        same damage.
+        """
+        is_verify_command = self.is_requested
+        if is_suspect or (is_verify_command and not has_twin):
+            return True
+        if has_twin and not is_verify_command:
+            return False
+        # a twin in `verify`, or a block without a twin in a diagnosis, is checked while the budget lasts
+        if size > self._checksum_budget:
+            return False
+        self._checksum_budget -= size
+        return True
 
     @cached_property
     def _numpy_checksums(self) -> Checksums | None:

@@ -34,19 +34,16 @@ def unit_start_of(
     Return ``None`` if that cannot be known: without root, without systemd, or if the unit is masked, runs a wrapper,
     or does not run its command with the paths and users of the host.
     """
-    has_systemd = machine.files.kind(machine.at("/run/systemd/system")) == "directory"
-    if unit.is_masked or not unit.is_plain or not (machine.sees_all_processes() and has_systemd):
+    if not _can_predict_start(unit, machine):
         return None
     declared = _invocation(unit.command, unit.working_directory or "/", unit.user_name or "root", machine)
     absent_paths = _absent_paths(unit, declared, machine)
-    runs_wrapper = declared.program and declared.program not in absent_paths and not is_server(declared.program)
-    if runs_wrapper:
+    if _is_wrapper(declared.program, absent_paths):
         return None  # a wrapper can change the user, the directory, the arguments and the variables
 
-    servers = [process for process in processes if _is_server_of(unit, process, machine)]
-    server = min(servers, key=lambda process: process.started_at or 0.0, default=None)
+    server = _oldest_server(unit, processes, machine)
     running = _invocation_of_process(server, machine) if server is not None else None
-    pid_outside_unit = int(server.folder.name) if server is not None and server.unit != unit.name else None
+    pid_outside_unit = _pid_outside_unit(unit, server)
     data_owners = _data_owners(_possible_data_directories(node, declared, running), machine)
     first_data_owner = next(iter(data_owners.values()), "")
     host_name = text_of(machine.files.read_file(machine.at("/etc/hostname"), CONFIG_LIMIT)).strip()
@@ -65,6 +62,30 @@ def unit_start_of(
         data_owner=first_data_owner,
         variables=tuple(_variables(node, unit, process_variables, machine)),
     )
+
+
+def _can_predict_start(unit: SymphonyUnit, machine: Machine) -> bool:
+    """Tell whether systemd runs, the doctor sees all processes, and the unit is a plain one that is not masked."""
+    has_systemd = machine.files.kind(machine.at("/run/systemd/system")) == "directory"
+    return not unit.is_masked and unit.is_plain and machine.sees_all_processes() and has_systemd
+
+
+def _is_wrapper(program: str, absent_paths: Sequence[str]) -> bool:
+    """Tell whether the program of a unit exists, and is something other than the server itself."""
+    return bool(program) and program not in absent_paths and not is_server(program)
+
+
+def _oldest_server(unit: SymphonyUnit, processes: Sequence[Process], machine: Machine) -> Process | None:
+    """Return the server of a unit that has started first among the ``processes``, or ``None`` if none runs."""
+    servers = [process for process in processes if _is_server_of(unit, process, machine)]
+    return min(servers, key=lambda process: process.started_at or 0.0, default=None)
+
+
+def _pid_outside_unit(unit: SymphonyUnit, server: Process | None) -> int | None:
+    """Return the PID of a server that runs outside its unit, as one started by hand does; otherwise ``None``."""
+    if server is None or server.unit == unit.name:
+        return None
+    return int(server.folder.name)
 
 
 def _absent_paths(unit: SymphonyUnit, declared: Invocation, machine: Machine) -> tuple[str, ...]:

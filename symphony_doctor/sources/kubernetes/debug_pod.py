@@ -136,13 +136,20 @@ class VolumeFiles(RemoteFiles):
         # a link can lead out of its volume
         may_be_link = status.link or status.kind in "nl"
         path = (self._real(key) or key) if may_be_link else key
+        # the verb "P" asks only for the status of a path, and not for its content
+        is_status_of_directory = verb == "P" and status.kind == "d"
+        if self._is_in_shared_volume(path) or (is_status_of_directory and self._is_above_mount(path)):
+            return status
+        return _ELSEWHERE
+
+    def _is_in_shared_volume(self, path: str) -> bool:
+        """Tell whether a path of the node's container is in a volume that the debug pod can mount too."""
         mount = self._pod.mount(path)
-        is_above_mount = verb == "P" and any(
-            PurePosixPath(other.path).is_relative_to(path) for other in self._pod.mounts
-        )
-        is_in_shared_volume = mount is not None and mount.kind in READABLE_VOLUMES
-        is_visible = is_in_shared_volume or (is_above_mount and status.kind == "d")
-        return status if is_visible else _ELSEWHERE
+        return mount is not None and mount.kind in READABLE_VOLUMES
+
+    def _is_above_mount(self, path: str) -> bool:
+        """Tell whether a path is a mount point of the node's container, or a parent of one."""
+        return any(PurePosixPath(mount.path).is_relative_to(path) for mount in self._pod.mounts)
 
     def _refuse_no_directory(self) -> None:
         """Accept any directory: it can be in the image of the node."""

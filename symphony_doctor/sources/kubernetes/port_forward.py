@@ -10,7 +10,7 @@ import socket
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -56,7 +56,7 @@ async def query_pods(
 
     The observations contain the in-cluster addresses of the pods, not the temporary ones on loopback.
     """
-    pod_nodes = [node for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
+    pod_nodes = _nodes_in_pods(nodes)
     configured_ports = {node.directory: _configured_ports(node) for node in files}
     pods = {node.directory: node.pod.value for node in files if isinstance(node.pod, Seen)}
     await read_certificates(pod_nodes, files, hosts, request.seconds)
@@ -66,27 +66,55 @@ async def query_pods(
         results = await asyncio.gather(
             *(forward(node, configured_ports[node.place], pod=pods.get(node.place)) for node in pod_nodes)
         )
+        forwards = _combine_forwards(zip(pod_nodes, results, strict=True), configured_ports, stack)
 
-        containers = {node.place: node.container for node in nodes}
-        cluster_addresses: dict[str, str] = {}  # by the address on loopback
-        unreachable: list[Observation] = []
-        for node, forwarded in zip(pod_nodes, results, strict=True):
-            container = node.container or Container()
-            pod_name = _shortest_address(container) or node.place
-            if isinstance(forwarded, Missing):
-                unreachable.append(ServerAnswers(format_address(pod_name, DEFAULT_CLIENT_PORT), node.place, forwarded))
-                continue
-            # a pod without files should have the ports of the others
-            expected_ports = configured_ports[node.place] or set(chain.from_iterable(configured_ports.values()))
-            ports = _with_refusing_ports(forwarded, expected_ports, stack)
-            containers[node.place] = replace(container, ports=ports)
-            for pod_port, _, local_port in ports:
-                cluster_addresses[format_address(_LOOPBACK, local_port)] = format_address(pod_name, pod_port)
-
-        forwarded_request = replace(request, tls=replace(request.tls, forwarded=frozenset(cluster_addresses)))
+        containers = {node.place: node.container for node in nodes} | forwards.containers
+        forwarded_request = replace(request, tls=replace(request.tls, forwarded=frozenset(forwards.cluster_addresses)))
         address_map = address_map_of(containers.items(), hosts.addresses)
         observations = await query_network(forwarded_request, files, address_map, reading, signers)
-    return [*_with_addresses_replaced(observations, cluster_addresses), *unreachable]
+    return [*_with_addresses_replaced(observations, forwards.cluster_addresses), *forwards.unreachable]
+
+
+def _nodes_in_pods(nodes: Sequence[NodeDirectory]) -> list[NodeDirectory]:
+    """Return the ``nodes`` that run in a Kubernetes pod."""
+    return [node for node in nodes if isinstance(node.host, ContainerHost) and node.host.is_pod]
+
+
+class _PodForwards(NamedTuple):
+    """The ways to reach all pods through forwarded ports."""
+
+    containers: dict[str, Container]
+    """by the place of each reachable node: its container, with the forwarded ports"""
+    cluster_addresses: dict[str, str]
+    """by each address on loopback: the address in the cluster that it leads to"""
+    unreachable: list[Observation]
+    """for each pod whose ports could not be forwarded: the reason"""
+
+
+def _combine_forwards(
+    results: Iterable[tuple[NodeDirectory, _ForwardedPorts | Missing]],
+    configured_ports: Mapping[str, set[int]],
+    stack: contextlib.AsyncExitStack,
+) -> _PodForwards:
+    """Combine the forwarded ports of all pods. ``results`` has each node with its ports, or with the failure.
+
+    A configured port on which a pod does not listen gets a local port that refuses connections, as the pod would.
+    A pod whose files were not read is expected to have the ports of the other pods.
+    """
+    forwards = _PodForwards(containers={}, cluster_addresses={}, unreachable=[])
+    for node, forwarded in results:
+        container = node.container or Container()
+        pod_name = _shortest_address(container) or node.place
+        if isinstance(forwarded, Missing):
+            client_address = format_address(pod_name, DEFAULT_CLIENT_PORT)
+            forwards.unreachable.append(ServerAnswers(client_address, node.place, forwarded))
+            continue
+        expected_ports = configured_ports[node.place] or set(chain.from_iterable(configured_ports.values()))
+        ports = _with_refusing_ports(forwarded, expected_ports, stack)
+        forwards.containers[node.place] = replace(container, ports=ports)
+        for pod_port, _, local_port in ports:
+            forwards.cluster_addresses[format_address(_LOOPBACK, local_port)] = format_address(pod_name, pod_port)
+    return forwards
 
 
 def _shortest_address(container: Container) -> str:

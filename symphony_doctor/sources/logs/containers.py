@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -43,17 +43,9 @@ async def collect_output(
         answers = await asyncio.gather(*(_output_of(command, environment, title, deadline) for command in commands))
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
-    # each successful output is treated as a file whose name is the command
-    contents = {
-        Path(" ".join(command)): answer.output + answer.errors.encode()
-        for command, answer in zip(commands, answers, strict=True)
-        if isinstance(answer, Answer) and not answer.status
-    }
+    contents = _outputs_as_files(commands, answers)
     if not contents:
-        failure = answers[0]
-        if isinstance(failure, str):
-            return Missing.of(Reason.NO_CONNECTION, host.url, failure)
-        return container_failure(host, host.url, failure.errors, failure.status)
+        return _why_no_output(host, answers[0])
 
     outputs.contents.update(contents)
     is_tail = any(content.count(b"\n") >= max_lines for content in contents.values())
@@ -73,9 +65,25 @@ async def collect_output(
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=title)
     if isinstance(logs, Missing) and logs.reason is Reason.INVALID:
-        # the usual advice is about files that a person has given
+        # replace the message, because it assumes that the user has named a log file
         return Missing.of(Reason.INVALID, logs.where, f"`{' '.join(commands[0])}` prints no line of the server")
     return logs
+
+
+def _outputs_as_files(commands: Sequence[tuple[str, ...]], answers: Sequence[Answer | str]) -> dict[Path, bytes]:
+    """Return the output of each successful command, as if it were a file whose name is the command line."""
+    return {
+        Path(" ".join(command)): answer.output + answer.errors.encode()
+        for command, answer in zip(commands, answers, strict=True)
+        if isinstance(answer, Answer) and not answer.status
+    }
+
+
+def _why_no_output(host: ContainerHost, failure: Answer | str) -> Missing:
+    """Return why a command printed no log. ``failure`` is its result, or a message if it could not be started."""
+    if isinstance(failure, str):
+        return Missing.of(Reason.NO_CONNECTION, host.url, failure)
+    return container_failure(host, host.url, failure.errors, failure.status)
 
 
 def _log_commands(host: ContainerHost, max_lines: int, *, is_first: bool) -> list[tuple[str, ...]]:

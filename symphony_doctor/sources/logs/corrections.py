@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
@@ -55,9 +55,11 @@ _SET_IN_CONFIGURATION: Final = frozenset(
 async def with_corrections(
     logs: Evidence[tuple[Log, ...]], node: NodeDirectory, read: NodeFiles, hosts: NodeHosts, deadline: Deadline
 ) -> Evidence[tuple[Log, ...]]:
-    """Return the logs of a node with ``is_corrected`` in each failure whose cause is gone.
+    """Return the logs of a node, with ``is_corrected`` set in each failure whose cause has been removed since.
 
-    The times of a copied directory mean nothing, and those in a container are unknown.
+    The evidence for that is the change times of the node's files, and the ports that are in use. The logs of a
+    container are returned unchanged, because the times of its files are unknown. So are those of an unreachable
+    host.
     """
     if isinstance(logs, Missing) or isinstance(node.host, ContainerHost) or not any(map(_has_failure, logs.value)):
         return logs
@@ -68,12 +70,17 @@ async def with_corrections(
         corrections = Corrections(node, read, files, ports)
         return tuple(corrections.mark(log) if _has_failure(log) else log for log in node_logs)
 
-    has_port_clash = any(log.fatal is not None and log.fatal.reason is FatalReason.ADDRESS_IN_USE for log in node_logs)
+    has_port_clash = any(map(_has_failed_on_used_port, node_logs))
     try:
         ports_in_use = await _listening_ports(node, hosts, deadline) if has_port_clash else None
         return replace(logs, value=await files.settle(partial(mark_logs, ports_in_use), deadline))
     except (UnreachedError, TimeoutError):
         return logs
+
+
+def _has_failed_on_used_port(log: Log) -> bool:
+    """Tell whether a server has exited because another process used one of its ports."""
+    return log.fatal is not None and log.fatal.reason is FatalReason.ADDRESS_IN_USE
 
 
 def _has_failure(log: Log) -> bool:
@@ -152,14 +159,19 @@ class Corrections:
             return self._is_permitted(fatal.text, since)
         if fatal.reason is FatalReason.SNAPSHOT:
             return self._has_changed(self._snapshot_paths(), since)
-        is_port_free = self._ports and fatal.port is not None and fatal.port not in self._ports
-        if fatal.reason is FatalReason.ADDRESS_IN_USE and is_port_free:
+        if fatal.reason is FatalReason.ADDRESS_IN_USE and self._is_port_free(fatal.port):
             return True
         depends_on_configuration = fatal.reason in _SET_IN_CONFIGURATION or fatal.is_about_listening
         if not depends_on_configuration:
             return False
         file_in_line = self._existing_paths_in(fatal.text)[:1]
         return self._has_changed([self._node.nats_config, *file_in_line], since)
+
+    def _is_port_free(self, port: int | None) -> bool:
+        """Tell whether the ports in use on the node's host are known, and ``port`` is not among them."""
+        if not self._ports or port is None:
+            return False
+        return port not in self._ports
 
     def _snapshot_paths(self) -> list[Path]:
         """Return the snapshots of the meta group and their directory, else the nearest existing parent."""
@@ -170,10 +182,11 @@ class Corrections:
         return [*self._existing(directory)[:1], *self._children([directory])]
 
     def _is_permitted(self, text: str, since: float) -> bool:
-        """Tell whether the server's user can use its store and the path in a line, and whether that is new.
+        """Tell whether the permissions that caused the log line ``text`` were corrected after the time ``since``.
 
-        That user owns the store, because the server makes it. A read-only file system can cause the same line with
-        the right owners, so something must also have changed.
+        The server's user must be able to write in its store, read the path in the line, and enter their parents. A
+        read-only file system causes the same line although the permissions are right, so one of these paths must
+        also have changed.
         """
         store = self._store
         if store is None:
@@ -195,12 +208,7 @@ class Corrections:
         failed_with_parent = failed_and_parents[:2]
         has_changed = self._has_changed([*in_store, *store_parent, *failed_with_parent], since)
         store_entry = entries[store_and_parents[0]] if store_and_parents else None
-        if store_entry is None or store_entry.user == 0:
-            return False  # the server's user is unknown: it is not root, because it was denied access
-        # an entry without a description was deleted meanwhile
-        return has_changed and all(
-            _permits(entry, store_entry, required_rights[path]) for path, entry in entries.items() if entry
-        )
+        return has_changed and _has_store_owner_all_rights(store_entry, entries, required_rights)
 
     @cached_property
     def _store_directories(self) -> list[Path]:
@@ -240,6 +248,19 @@ class Corrections:
 def _end_of(time: float) -> float:
     """Return the latest moment that the time of a line can stand for."""
     return time + (0.001 if time % 1 else 1.0)
+
+
+def _has_store_owner_all_rights(
+    store: Entry | None, entries: Mapping[Path, Entry | None], required_rights: Mapping[Path, int]
+) -> bool:
+    """Tell whether the server's user has the required rights on all ``entries``. False if that user is unknown.
+
+    The server creates its store, so the owner of the store is its user. If root owns the store, the user is unknown:
+    a server that runs as root would not have been denied access. An entry that is ``None`` was deleted meanwhile.
+    """
+    if store is None or store.user == 0:
+        return False
+    return all(_permits(entry, store, required_rights[path]) for path, entry in entries.items() if entry)
 
 
 def _permits(entry: Entry, owner: Entry, rights: int) -> bool:

@@ -50,7 +50,11 @@ def locate(directory: Path, configured: str, files: FileSystem = LOCAL) -> Path 
 
 
 def rotated(path: Path, files: FileSystem = LOCAL) -> tuple[Path, ...]:
-    """Return the rotated files of a log, the newest first."""
+    """Return the rotated files of a log, the newest first.
+
+    Their names are the log's name plus a time or a number, and possibly the suffix of a compression. A later time is
+    newer, and so is a lower number: ``nats.log.1`` comes before ``nats.log.2.gz``.
+    """
     names = files.list_directory(path.parent, _MAX_ENTRIES)
     if isinstance(names, Missing):
         return ()
@@ -106,14 +110,10 @@ async def collect_own(
     """
     if isinstance(config, Missing):
         return Missing.of(Reason.NO_LOG, config.where, "the path of the log is unknown")
-    setting = config.value.log_file
-    why_unknown = config.value.lacking("logfile") if setting is None else None
-    if why_unknown is not None:
-        return Missing.of(Reason.NO_LOG, config.where, why_unknown.why)
-    if setting is None or not setting.value:
-        return Missing.of(Reason.NO_LOG, config.where, "nats.config has no logfile: journalctl or docker has the log")
-    log_name = setting.value
-    utc = any(option.key == "logtime_utc" and option.shown == "true" for option in config.value.settings)
+    log_name = _configured_log_name(config.value, config.where)
+    if isinstance(log_name, Missing):
+        return log_name
+    utc = _logs_in_utc(config.value)
 
     def locate_and_read() -> Evidence[tuple[Log, ...]]:
         path = locate(directory, log_name, files)
@@ -128,6 +128,22 @@ async def collect_own(
         return log_failure(error, log_name)
     except TimeoutError:
         return Missing.of(Reason.LOG_TIMED_OUT, detail=log_name)
+
+
+def _configured_log_name(config: NatsConfig, where: str) -> str | Missing:
+    """Return the ``logfile`` of the nats.config at ``where``, or the reason why it is unknown or not set."""
+    setting = config.log_file
+    why_unknown = config.lacking("logfile") if setting is None else None
+    if why_unknown is not None:
+        return Missing.of(Reason.NO_LOG, where, why_unknown.why)
+    if setting is None or not setting.value:
+        return Missing.of(Reason.NO_LOG, where, "nats.config has no logfile: journalctl or docker has the log")
+    return setting.value
+
+
+def _logs_in_utc(config: NatsConfig) -> bool:
+    """Tell whether a server writes the times in its log in UTC, and not in local time."""
+    return any(option.key == "logtime_utc" and option.shown == "true" for option in config.settings)
 
 
 def log_failure(error: UnreachedError, name: str) -> Missing:
@@ -199,8 +215,7 @@ def _open_parts(
     bytes_left = BUDGET
     for path in paths:
         is_newest = path == paths[0]
-        has_enough = bytes_left <= 0 if since is None else any(_ends_history(part, since) for part in opened.parts)
-        if has_enough:
+        if _has_read_enough(opened.parts, bytes_left, since):
             opened.is_truncated = True
             break
         try:
@@ -228,6 +243,13 @@ def _open_parts(
     if not opened.parts:
         return Missing.of(Reason.WRONG_KIND, str(paths[0]), "missing or not a file")
     return opened
+
+
+def _has_read_enough(parts: list[LogPart], bytes_left: int, since: float | None) -> bool:
+    """Tell whether older files of a log are not needed: the ``parts`` reach back to ``since``, or fill the budget."""
+    if since is None:
+        return bytes_left <= 0
+    return any(_ends_history(part, since) for part in parts)
 
 
 def _ends_history(part: LogPart, since: float) -> bool:

@@ -203,9 +203,11 @@ class _UnpackedEnd(NamedTuple):
 
 
 def _unpack_end(log: OpenLog, packing: str, max_bytes: int, deadline: Deadline) -> _UnpackedEnd:
-    """Unpack a file, and keep its last blocks, up to ``max_bytes``. Raises ``TimeoutError`` at the deadline.
+    """Unpack a compressed log, and keep only its last blocks, up to ``max_bytes``.
 
-    A damaged file gives what could be unpacked. Raises ``OSError`` if that is nothing, or if the file is too large.
+    A compressed file can be read only from its beginning, so older blocks are dropped as newer ones arrive. Of a
+    damaged file, return what could be unpacked. Raise ``OSError`` if that is nothing, or if the file is too large,
+    and ``TimeoutError`` at the deadline.
     """
     last_blocks: deque[bytes] = deque()
     total_bytes = bytes_in_memory = 0

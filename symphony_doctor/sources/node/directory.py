@@ -191,7 +191,8 @@ class NodeReader:
         await asyncio.gather(*(self._settle(read, deadline) for read in reads))
         if self._failures:
             return
-        # after the streams: a server creates the Raft group of a stream before its directory
+        # Walk the store only after the streams were listed. A server creates the Raft group of a stream before the
+        # stream's directory, so the walk then finds the group of every listed stream.
         if not await self._settle(self._read_trees, deadline):
             self._unread_trees = self._failures[None]
 
@@ -201,14 +202,7 @@ class NodeReader:
         Without a known user, or with root, no data counts as denied.
         """
         user = self._expected_data_owner()
-        denied: list[DeniedData] = []
-        layout = None
-        if isinstance(self._store, StoreDirectory) and (user or can_have_layout(self._store.stream_count)):
-            store = self._store.path
-            tree = self.files.tree(store)
-            layout = layout_of(tree) if tree is not None else None
-            if user:
-                denied += denied_in_store(store, tree, user, self.files)
+        layout, denied = self._read_store_tree(user)
         if isinstance(self._accounts, ResolverDirectory):
             if user:
                 resolver = self._accounts.directory
@@ -216,11 +210,33 @@ class NodeReader:
             self._is_resolver_link_or_mount = self._accounts.is_link_or_mount_point()
         self._layout = layout
         self._denied = tuple(denied)
-        if denied and self.container is not None:
-            # the denied data is reported as a part of the instance, so a container needs one even without a process
-            placeholder = Instance(has_own_network=self.container.own_network)
-            instance = self._instance.value if isinstance(self._instance, Seen) else placeholder
-            self._instance = Seen(replace(instance, user=user), self.node.place)
+        if denied:
+            self._record_user_of_container(user)
+
+    def _read_store_tree(self, user: int | None) -> tuple[StoreLayout | None, list[DeniedData]]:
+        """Walk the store, and return its layout and the data that ``user``, who runs the server, cannot use.
+
+        A layout needs a complete listing. So the walk is skipped if the store is too large for that, and there is no
+        user to check either.
+        """
+        if not isinstance(self._store, StoreDirectory) or not (user or can_have_layout(self._store.stream_count)):
+            return None, []
+        store = self._store.path
+        tree = self.files.tree(store)
+        layout = layout_of(tree) if tree is not None else None
+        denied = list(denied_in_store(store, tree, user, self.files)) if user else []
+        return layout, denied
+
+    def _record_user_of_container(self, user: int | None) -> None:
+        """Record the server's user in the instance of a node in a container. Do nothing for any other node.
+
+        Denied data is reported as a part of the instance, so a container needs an instance even if no process runs.
+        """
+        if self.container is None:
+            return
+        placeholder = Instance(has_own_network=self.container.own_network)
+        instance = self._instance.value if isinstance(self._instance, Seen) else placeholder
+        self._instance = Seen(replace(instance, user=user), self.node.place)
 
     def _expected_data_owner(self) -> int | None:
         """Return the user who should own the node's data; ``None`` if that is not certain."""
@@ -512,22 +528,29 @@ class NodeReader:
         if nats_config.has_unknown(tree):
             tree = parse(environment=self.find_environment())
 
-        errors = [problem for problem in nats_config.problems(tree) if not problem.warning]
-        errors += self._start_problems(tree)
+        problems = self._problems_of(tree)
         if not tree.entries and tree.unread is None:
             return Missing.of(Reason.INVALID, str(path), f"{path} contains no settings of nats-server")
-        problems = (
-            *(ConfigProblem(str(refused.position), refused.refusal) for refused in nats_config.refusals(tree)),
-            *(ConfigProblem(str(error.position), error.message, error.since, error.key) for error in errors),
-        )
 
         config = nats_settings(tree, str(path), self.read_token, self._operator_file, self._display_value, problems)
         if config.has_client_tls:
             config = replace(config, tls_files=read_tls_files(tree, self._locator(tree), self.files, self._user))
-        # an unknown key can be a secret, and is masked only in the settings
+        # The name of an unknown key can itself be a secret. The settings have such names masked, so keep only the
+        # keys that appear there unmasked.
         shown_keys = variable_keys.intersection(setting.key for setting in config.settings)
         config = replace(config, keys_with_variables=tuple(sorted(shown_keys)))
         return Seen(replace(config, digest=digest, written_at=self.files.written_at(path)), str(path))
+
+    def _problems_of(self, tree: Map) -> tuple[ConfigProblem, ...]:
+        """Return all that keeps a server from starting with a parsed nats.config. Mere warnings are omitted."""
+        from symphony_doctor.formats.nats import config as nats_config  # noqa: PLC0415
+
+        errors = [problem for problem in nats_config.problems(tree) if not problem.warning]
+        errors += self._start_problems(tree)
+        return (
+            *(ConfigProblem(str(refused.position), refused.refusal) for refused in nats_config.refusals(tree)),
+            *(ConfigProblem(str(error.position), error.message, error.since, error.key) for error in errors),
+        )
 
     def _start_problems(self, tree: Map) -> Iterator[Problem]:
         """Yield why the server exits at its start although it can parse the file."""
@@ -553,10 +576,7 @@ class NodeReader:
         from another machine is searched inside that directory. The function returns ``None`` if the file cannot be
         located.
         """
-        from symphony_doctor.sources.node.startup import is_of_another_machine  # noqa: PLC0415
-
-        may_be_copy = self.node.host is None and self.container is None and not isinstance(self._instance, Seen)
-        is_copy = may_be_copy and is_of_another_machine(tree, self.files)
+        is_copy = self._is_copied_directory(tree)
 
         def locate(written: str) -> Path | None:
             path = Path(written)
@@ -569,6 +589,16 @@ class NodeReader:
             return self._paths.inside(path) if is_copy else path
 
         return locate
+
+    def _is_copied_directory(self, tree: Map) -> bool:
+        """Tell whether the node's directory was copied from another machine. ``tree`` is its parsed nats.config.
+
+        Only a local directory without a container and without a running server can be such a copy.
+        """
+        from symphony_doctor.sources.node.startup import is_of_another_machine  # noqa: PLC0415
+
+        may_be_copy = self.node.host is None and self.container is None and not isinstance(self._instance, Seen)
+        return may_be_copy and is_of_another_machine(tree, self.files)
 
     def _read_include(self, path: str) -> bytes:
         """Read a file that nats.config includes. Raises ``FileNotFoundError`` if it is lost, else ``OSError``."""

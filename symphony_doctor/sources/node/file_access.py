@@ -9,6 +9,7 @@ from typing import Final
 
 from symphony_doctor.model.file_access import FileAccess
 from symphony_doctor.sources.files.file_system import FileSystem
+from symphony_doctor.sources.files.links import Entry
 
 _SERVER: Final = re.compile(rb"(?:^|[\0/])(?:symphony|nats-server)\0")
 
@@ -35,13 +36,24 @@ def read_access(path: Path, store: Path | None, files: FileSystem) -> FileAccess
 
     parents = [files.entry(directory) for directory in real_path.parents]
     store_entry = files.entry(files.resolve(store)) if store is not None else None
-    # Kubernetes mounts a Secret through a directory such as ..2026_01_31, and other users are outside the pod
-    is_kubernetes_secret = any(part.startswith("..") for part in real_path.parts)
-    if None in parents or is_kubernetes_secret:
+    if None in parents or _is_kubernetes_secret(real_path):
         return None
-    is_public = all(parent is not None and parent.mode & stat.S_IXOTH for parent in parents)
+    is_public = all(map(_can_everybody_enter, parents))
     store_owner = store_entry.user if store_entry and is_public else None
     return FileAccess(str(real_path), mode, entry.user, is_public, store_owner)
+
+
+def _is_kubernetes_secret(real_path: Path) -> bool:
+    """Tell whether a file is in a mounted Secret, which Kubernetes puts in a directory such as ``..2026_01_31``.
+
+    Its permissions do not matter, because all other users are outside the pod.
+    """
+    return any(part.startswith("..") for part in real_path.parts)
+
+
+def _can_everybody_enter(directory: Entry | None) -> bool:
+    """Tell whether a directory is known to give all users the permission to enter it."""
+    return directory is not None and bool(directory.mode & stat.S_IXOTH)
 
 
 def is_in_container_of_server(processes: Path = Path("/proc")) -> bool:

@@ -36,17 +36,25 @@ def operators_of(config: Map, read_file: Callable[[str], bytes | None]) -> tuple
     values = _values_of(setting) if setting is not None else ()
     operators: list[Jwt] = []
     for value in values:
-        written = value.value if isinstance(value, Scalar) else None
-        if not isinstance(written, str):
+        operator = _read_operator(value, read_file)
+        if operator is None:
             return None
-        text = written if written.startswith(_JWT_START) else read_file(written)
-        try:
-            operators.append(decode(text or ""))
-        except JwtError:
-            return None
+        operators.append(operator)
     if not operators and config.unread is not None:
         return None
     return tuple(operators)
+
+
+def _read_operator(value: Value, read_file: Callable[[str], bytes | None]) -> Jwt | None:
+    """Decode a value of the ``operator`` setting: a JWT, or the path of a file with one. ``None`` if that fails."""
+    written = value.value if isinstance(value, Scalar) else None
+    if not isinstance(written, str):
+        return None
+    text = written if written.startswith(_JWT_START) else read_file(written)
+    try:
+        return decode(text or "")
+    except JwtError:
+        return None
 
 
 def _values_of(setting: Value) -> Sequence[Value]:
@@ -188,18 +196,27 @@ def _tls_problems(block: Map, locate: Locate, files: FileSystem, user: int | Non
         if path is None or value is None:
             continue  # the block does not name this file, or its location is unknown
         file = _read_tls_file(setting, path, files, user)
-        if file.content is Condition.ABSENT:
-            yield Problem(value.position, f"{setting}: {path} does not exist")
-        elif file.is_denied:
-            yield Problem(value.position, f"{setting}: the user that runs Symphony cannot read {path}")
+        if problem := _why_file_is_unusable(setting, path, file):
+            yield Problem(value.position, f"{setting}: {problem}")
         elif isinstance(file.content, Condition):
             continue  # the doctor cannot read the file, but the server may
-        elif setting != KEY and not has_certificate(file.content):
-            yield Problem(value.position, f"{setting}: {path} contains no certificate")
         elif setting == CERTIFICATE:
             certificate = file.content
         elif setting == KEY and certificate and (flaw := pair_flaw(certificate, file.content)):
             yield Problem(value.position, f"tls: {flaw}")
+
+
+def _why_file_is_unusable(setting: str, path: Path, file: RawFile) -> str:
+    """Return why a server cannot load the certificate, key or CA file at ``path``; empty if no reason is known."""
+    if file.content is Condition.ABSENT:
+        return f"{path} does not exist"
+    if file.is_denied:
+        return f"the user that runs Symphony cannot read {path}"
+    if isinstance(file.content, Condition):
+        return ""  # the content is unknown
+    if setting != KEY and not has_certificate(file.content):
+        return f"{path} contains no certificate"
+    return ""
 
 
 def _locate_value(value: Value | None, locate: Locate) -> Path | None:

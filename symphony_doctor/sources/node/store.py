@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.formats.fstab import mount_entries, mount_unit
+from symphony_doctor.formats.fstab import MountEntry, mount_entries, mount_unit
 from symphony_doctor.formats.nats import raft_state
 from symphony_doctor.formats.nats.raft_state import Record
 from symphony_doctor.formats.nats.stream_meta import EncryptedMetaError
@@ -60,16 +60,65 @@ def unused_stores(folder: Path, used: Path | None, files: FileSystem) -> tuple[U
     names = files.list_directory(folder, MAX_ENTRIES)
     if isinstance(names, Missing):
         return ()
-    # an interrupted copy leaves a directory with the suffix .part
-    subdirectories = (name for name in names.value if name != "jetstream" and not name.endswith(".part"))
-    candidates = [folder / "jetstream", *(folder / name / "jetstream" for name in subdirectories)]
+    candidates = _possible_stores_in(folder, names.value)
     if used is not None and used.parent != folder:
-        neighbours = items_of(files.list_directory(used.parent, MAX_ENTRIES))
-        candidates += (used.parent / name / "jetstream" for name in neighbours if name.startswith("storage.before-"))
-    real_used = None if used is None else files.resolve(used)
-    other_paths = [path for path in candidates if files.kind(path) == "directory" and files.resolve(path) != real_used]
-    stores = (unused_store(str(path), files) for path in other_paths)
+        candidates += _backup_stores_in(used.parent, files)
+    stores = (unused_store(str(path), files) for path in _directories_other_than(used, candidates, files))
     return tuple(store for store in stores if store is not None)
+
+
+def _possible_stores_in(folder: Path, names: Iterable[str]) -> list[Path]:
+    """Return the paths at which a store could be: in ``folder`` itself, and in each of its entries, ``names``.
+
+    A directory with the suffix .part is skipped, because it is the remainder of an interrupted copy.
+    """
+    subdirectories = (name for name in names if name != "jetstream" and not name.endswith(".part"))
+    return [folder / "jetstream", *(folder / name / "jetstream" for name in subdirectories)]
+
+
+def _backup_stores_in(folder: Path, files: FileSystem) -> list[Path]:
+    """Return the paths of the stores in the backups that repairs have left in ``folder``."""
+    names = items_of(files.list_directory(folder, MAX_ENTRIES))
+    return [folder / name / "jetstream" for name in names if name.startswith("storage.before-")]
+
+
+def _directories_other_than(used: Path | None, paths: list[Path], files: FileSystem) -> list[Path]:
+    """Return the ``paths`` that are directories, and that do not lead to ``used``, even through a link."""
+    real_used = None if used is None else files.resolve(used)
+    return [path for path in paths if files.kind(path) == "directory" and files.resolve(path) != real_used]
+
+
+def _incomplete_accounts(
+    accounts: Iterable[str], listed_accounts: Container[str], without_config: list[StreamDirectory]
+) -> set[str]:
+    """Return the ``accounts`` whose streams were not listed yet, or that have a stream which was not read yet."""
+    incomplete = {stream.account for stream in without_config if _is_unread(stream)}
+    incomplete.update(account for account in accounts if account not in listed_accounts)
+    return incomplete
+
+
+def _listing_failure(without_config: list[StreamDirectory], where: str) -> Missing | None:
+    """Return why the streams of some account could not be listed, or ``None`` if those of all accounts were.
+
+    Such an account is represented by a stream without a name, whose flaw is the reason.
+    """
+    flaw = next((stream.flaw for stream in without_config if not stream.name), None)
+    return None if flaw is None else Missing.of(Reason.INVALID, where, flaw)
+
+
+def _mount_expected_for(store_path: str, entries: list[MountEntry]) -> str:
+    """Return the deepest mount point above a store that fstab mounts at boot. It is empty for / and for none."""
+    automatic_mounts = (entry.directory.rstrip("/") for entry in entries if "noauto" not in entry.options)
+    mounts_above_store = (mount for mount in automatic_mounts if store_path.startswith(f"{mount}/"))
+    return max(mounts_above_store, key=len, default="")
+
+
+def _is_missing_in_fstab(mount: str, fstab_mounts: set[str]) -> bool:
+    """Tell whether fstab controls this machine's mounts, but lacks ``mount``. The paths have no trailing slash.
+
+    An fstab without an entry for /, which is the empty string here, does not control the mounts.
+    """
+    return "" in fstab_mounts and mount not in fstab_mounts
 
 
 def unused_store(path: str, files: FileSystem) -> UnusedStore | None:
@@ -186,12 +235,9 @@ class StoreDirectory(PartialRead):
         streams_by_account = self._streams_by_account.copy()
         streams = tuple(chain.from_iterable(streams_by_account.get(account, ()) for account in accounts.value))
         without_config = [stream for stream in streams if stream.config is None]
-        incomplete_accounts = {stream.account for stream in without_config if _is_unread(stream)}
-        incomplete_accounts.update(account for account in accounts.value if account not in streams_by_account)
+        incomplete_accounts = _incomplete_accounts(accounts.value, streams_by_account, without_config)
         if not incomplete_accounts:
-            # an entry without a name stands for an account whose streams cannot be listed
-            listing_flaw = next((stream.flaw for stream in without_config if not stream.name), None)
-            lacking = None if listing_flaw is None else Missing.of(Reason.INVALID, where, listing_flaw)
+            lacking = _listing_failure(without_config, where)
             return Seen(self._read_config.once(streams), where, lacking, self._began_at)
 
         total = len(accounts.value)
@@ -291,15 +337,12 @@ class StoreDirectory(PartialRead):
         present_mount = self._disk.mount.rstrip("/")
         entries = list(mount_entries(fstab.value.decode("utf-8", "replace")))
 
-        automatic_mounts = (entry.directory.rstrip("/") for entry in entries if "noauto" not in entry.options)
-        mounts_above_store = (mount for mount in automatic_mounts if store_path.startswith(f"{mount}/"))
-        expected_mount = max(mounts_above_store, key=len, default="")
+        expected_mount = _mount_expected_for(store_path, entries)
+        # both are parents of the store, so the longer path is the deeper one
         self._unmounted = expected_mount if len(expected_mount) > len(present_mount) else ""
 
         fstab_mounts = {entry.directory.rstrip("/") for entry in entries}
-        # an fstab without an entry for / does not control the mounts of this machine
-        has_root_entry = "" in fstab_mounts
-        is_missing_in_fstab = self._disk.device and has_root_entry and present_mount not in fstab_mounts
+        is_missing_in_fstab = self._disk.device and _is_missing_in_fstab(present_mount, fstab_mounts)
         if is_missing_in_fstab and not self._is_mounted_at_boot(present_mount, fstab_mounts):
             self._not_at_boot = present_mount
 
@@ -357,13 +400,18 @@ class StoreDirectory(PartialRead):
         return self._read_config.account(account, streams.value.digest, parse_unless_cached)
 
     def _open_streams(self, account: str, folder: str) -> Evidence[AccountStreams]:
-        """Return a reader of the meta.inf of each stream of an account. One that hung before counts as timed out."""
+        """Return a reader that yields the meta.inf of each stream of an account, whose streams are in ``folder``.
+
+        If the read of a stream has hung in an earlier attempt, that stream is not read again, and counts as timed
+        out.
+        """
         if account not in self._streams_before_hang:
             return self.files.read_streams(folder, META_LIMIT)
         names = self.files.list_directory(folder, MAX_ENTRIES)
         if isinstance(names, Missing):
             return names
-        # only the last stream before each hang is known, so the next one in the sorted listing has hung
+        # A read that hangs never reports its stream. But streams are read in sorted order, so it is the one after
+        # the last stream that was read.
         hung_names = {_name_after(previous, names.value) for previous in self._streams_before_hang[account]}
 
         def read() -> Iterator[tuple[str, bytes | Missing]]:
