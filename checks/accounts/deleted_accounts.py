@@ -68,8 +68,9 @@ def account_deleted_partly(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
     """Return the finding that some nodes have missed the deletion of an account, and still have its JWT.
 
-    If the JWT is back on a node that deleted it, it may have been pushed on purpose. Only the files of the nodes that
-    missed the deletion show that, so without them the finding is a warning.
+    The JWT can also be back on a node that had deleted it. Either it came from a node that missed the deletion, or
+    somebody pushed it again on purpose. The doctor needs the account files of the nodes that missed the deletion to
+    tell these cases apart. If it could not read them, the finding is only a warning.
     """
     key = deletion.token.subject
     nodes_that_missed = deletion.origins
@@ -92,14 +93,7 @@ def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
         )
     else:
         detail = f"Its users can log in through {listing(missed_on)}, and through every node after its next restart."
-    # `signs` has, by node, the file or the request that shows the deletion
-    evidence = [
-        EvidenceEntry(node, where, "the same on all nodes", "deleted") for node, where in deletion.signs.items()
-    ]
-    evidence += [
-        EvidenceEntry(node.name, node.accounts.where, "no JWT of a deleted account", f"{key}.jwt")
-        for node in nodes_with_jwt
-    ]
+    evidence = _deletion_evidence(deletion)
     return node_finding(
         title=f"Account {token_words(deletion.token)} was deleted on {listing(deleted_on)}, {state}",
         detail=detail,
@@ -110,6 +104,18 @@ def _finding(cluster: Cluster, deletion: Deletion) -> Finding:
         severity=severity,
         decision="Decide whether the account is still needed. The report has the steps for both cases",
     )
+
+
+def _deletion_evidence(deletion: Deletion) -> list[EvidenceEntry]:
+    """Return the files or requests that show the deletion of an account, and then the nodes that have its JWT."""
+    evidence = [
+        EvidenceEntry(node, where, "the same on all nodes", "deleted") for node, where in deletion.signs.items()
+    ]
+    evidence += [
+        EvidenceEntry(node.name, node.accounts.where, "no JWT of a deleted account", f"{deletion.token.subject}.jwt")
+        for node in deletion.holders
+    ]
+    return evidence
 
 
 def _resolver_directory(cluster: Cluster, node: Node) -> str:

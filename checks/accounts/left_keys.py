@@ -11,6 +11,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Missing,
+    Node,
     Reason,
     Remedy,
     RequestEffect,
@@ -53,37 +54,66 @@ def temporary_key_left(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor run --select AC013` passes.
     """
     yield from gaps_of(cluster, Kind.ACCOUNT_CLAIMS, Kind.SERVER)
-    accounts = [account for account in cluster.accounts if account.token.temporary_keys]
-    if not accounts:
+    temporary_keys = _temporary_keys(cluster)
+    if not temporary_keys:
         return
 
-    # a doctor cannot be connected to a server that is down
-    nodes = [node for node in cluster.nodes if not node.is_down]
-    # By node, and then by each key that the resolvers have: whether the doctor that owns the key is connected to that
-    # node. The value is None if the node's list of connections is missing or incomplete.
-    owner_states_by_node = {
-        node.name: dict(node.server.value.key_owners) if isinstance(node.server, Seen) else {} for node in nodes
-    }
-    has_system_account = any(isinstance(node.resolver_accounts, Seen) for node in nodes)
+    owners = _KeyOwners(cluster)
     abandoned_keys = []
-    undecided_nodes: set[str] = set()
-    for account in accounts:
-        for key, _ in account.token.temporary_keys:
-            # the resolvers were read after the files, so a key that none of them has was removed meanwhile
-            was_removed = has_system_account and not any(key in states for states in owner_states_by_node.values())
-            is_owner_connected = any(states.get(key) for states in owner_states_by_node.values())
-            if was_removed or is_owner_connected:
-                continue
-            nodes_without_answer = {name for name, states in owner_states_by_node.items() if states.get(key) is None}
-            if nodes_without_answer:
-                undecided_nodes |= nodes_without_answer
-            else:
-                abandoned_keys.append((account, key))
+    nodes_without_answer: set[str] = set()
+    for account, key in temporary_keys:
+        if owners.was_removed(key) or owners.is_owner_connected(key):
+            continue
+        if unknown_nodes := owners.nodes_without_answer(key):
+            nodes_without_answer |= unknown_nodes  # the key's doctor may be connected to one of them
+        else:
+            abandoned_keys.append((account, key))
 
     if abandoned_keys:
         yield _finding(cluster, abandoned_keys)
-    for name in sorted(undecided_nodes):
+    for name in sorted(nodes_without_answer):
         yield Gap(name, Missing.of(Reason.NOT_GIVEN, detail="list of the system account's connections"))
+
+
+def _temporary_keys(cluster: Cluster) -> list[tuple[Account, str]]:
+    """Return each temporary signing key that the JWT of an account names, with that account."""
+    keys: list[tuple[Account, str]] = []
+    for account in cluster.accounts:
+        keys += ((account, key) for key, _ in account.token.temporary_keys)
+    return keys
+
+
+class _KeyOwners:
+    """What the servers report about the owners of temporary keys. An owner is the doctor process that added a key."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        # a doctor cannot be connected to a server that is down
+        nodes = [node for node in cluster.nodes if not node.is_down]
+        self._is_connected_by_node = {node.name: _connected_owners(node) for node in nodes}
+        self._were_resolvers_read = any(isinstance(node.resolver_accounts, Seen) for node in nodes)
+
+    def was_removed(self, key: str) -> bool:
+        """Tell whether a key was removed during this diagnosis.
+
+        The resolvers are read after the files. So if a file names a key that no resolver has, the key is gone by now.
+        """
+        return self._were_resolvers_read and not any(key in keys for keys in self._is_connected_by_node.values())
+
+    def is_owner_connected(self, key: str) -> bool:
+        """Tell whether the owner of a key is connected to any server, which means that it still runs."""
+        return any(is_connected.get(key) for is_connected in self._is_connected_by_node.values())
+
+    def nodes_without_answer(self, key: str) -> set[str]:
+        """Return the nodes for which it is unknown whether the owner of a key is connected to them."""
+        return {name for name, is_connected in self._is_connected_by_node.items() if is_connected.get(key) is None}
+
+
+def _connected_owners(node: Node) -> dict[str, bool | None]:
+    """Return, for each temporary key that the resolvers have, whether its owner is connected to ``node``.
+
+    A value is ``None`` if the node's list of connections is missing or incomplete.
+    """
+    return dict(node.server.value.key_owners) if isinstance(node.server, Seen) else {}
 
 
 def _finding(cluster: Cluster, abandoned_keys: list[tuple[Account, str]]) -> Finding:

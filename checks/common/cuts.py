@@ -73,15 +73,22 @@ def _find_idle_timeout(
     max_silence = ping_interval + _margin(ping_interval)
     min_silence = _MIN_IDLE_TIMEOUT_SECONDS - 1
     candidates = [connection for connection in closed_remotely if min_silence <= _silence(connection) <= max_silence]
-    for group in _peaks(candidates, _silence, min_count):
+    for group in _peaks(candidates, _silence, min_count):  # each group was closed after almost the same silence
         seconds = median(map(_silence, group))
-        # only connections of the same programs are comparable, because another one may send its own pings
-        programs = {connection.program for connection in group}
-        comparable = [connection for connection in clients if connection.program in programs]
-        is_not_client_timer = _follows_first_ping(group, min_count) or _follows_last_message(group, seconds)
-        if is_not_client_timer and _is_limit(group, comparable, _silence):
+        # the timer of a proxy restarts at the last traffic, whether that was the server's first ping or a message
+        points_to_proxy = _follows_first_ping(group, min_count) or _follows_last_message(group, seconds)
+        if points_to_proxy and _is_limit(group, _of_same_programs(group, clients), _silence):
             return Cut(Limit.IDLE, seconds, tuple(group))
     return None
+
+
+def _of_same_programs(group: list[ClientConnection], clients: list[ClientConnection]) -> list[ClientConnection]:
+    """Return the ``clients`` that run one of the programs in ``group``.
+
+    Only their idle times are comparable with those of the group, because another program may send its own pings.
+    """
+    programs = {connection.program for connection in group}
+    return [connection for connection in clients if connection.program in programs]
 
 
 def _follows_first_ping(group: list[ClientConnection], min_count: float) -> bool:
@@ -95,18 +102,29 @@ def _follows_first_ping(group: list[ClientConnection], min_count: float) -> bool
     if len(quiet) < min_count:
         return False
     seconds_after_ping = [connection.lifetime - timing.FIRST_PING for connection in quiet]
-    # divide the typical time into a timeout of whole seconds, and the jitter, which averages half of its maximum
-    timeout = round(median(seconds_after_ping) - timing.FIRST_PING_JITTER / 2)
-    jitter = median(seconds_after_ping) - timeout
-    # a round timeout is enough: 62 s is more likely a minute after the ping than the choice of a client
-    is_round_timeout = timeout % _ROUND_SECONDS == 0 and timeout > 0
-    if is_round_timeout and 0 <= jitter <= 2 * timing.FIRST_PING_JITTER:
+    timeout, jitter = _split_into_timeout_and_jitter(median(seconds_after_ping))
+    if _is_round_timeout(timeout, jitter):
         return True
-    # otherwise the jitter itself must be visible
+    # a timeout that is not a round number counts only if the connections clearly show the jitter of the ping
     idle_times_vary = _do_idle_times_show_jitter(quiet, timeout)
     is_jitter_plausible = 0 <= jitter <= timing.FIRST_PING_JITTER + _SAME_MOMENT_SECONDS
     lifetimes_agree = max(seconds_after_ping) - min(seconds_after_ping) <= 2 * timing.FIRST_PING_JITTER
     return idle_times_vary and is_jitter_plausible and lifetimes_agree
+
+
+def _split_into_timeout_and_jitter(seconds_after_ping: float) -> tuple[int, float]:
+    """Split a time into a timeout of whole seconds and the jitter of the first ping: 60.2 s into 60 s and 0.2 s."""
+    average_jitter = timing.FIRST_PING_JITTER / 2
+    timeout = round(seconds_after_ping - average_jitter)
+    return timeout, seconds_after_ping - timeout
+
+
+def _is_round_timeout(timeout: int, jitter: float) -> bool:
+    """Tell whether a timeout is a number that people would configure, and the rest can be the jitter of a ping.
+
+    That is proof enough of a proxy: a lifetime of 62 s is more likely a minute after the ping than a client's choice.
+    """
+    return timeout % _ROUND_SECONDS == 0 and timeout > 0 and 0 <= jitter <= 2 * timing.FIRST_PING_JITTER
 
 
 def _do_idle_times_show_jitter(connections: list[ClientConnection], timeout: int) -> bool:
@@ -131,29 +149,48 @@ def _find_lifetime_limit(
 ) -> Cut | None:
     """Return the connections of different clients that were closed at the same age, against the clients' will.
 
-    That shows a lifetime limit in the network path; ``None`` if there is no such group of at least ``min_count``. If
-    the connections were mostly idle, an idle timeout fits as well. People configure round numbers, so the limit with
-    the rounder number of seconds is chosen.
+    They show that a proxy or firewall limits how long a connection may live. Return ``None`` if there is no such group
+    of at least ``min_count`` connections.
     """
     candidates = [
         connection for connection in closed_remotely if connection.lifetime >= _MIN_LIFETIME_LIMIT_SECONDS - 1
     ]
     for group in _peaks(candidates, _age, min_count):  # each group was closed at almost the same age
-        users = {connection.user for connection in group}
-        programs = {connection.program for connection in group}
-        are_different_clients = len(users) > 1 or len(programs) > 1
-        are_many_browsers = group[0].is_websocket and len(users) >= _MANY_USERS
-        # clients that wanted to end would not reconnect, and many users would not leave at the same age
-        is_unwanted = _most_reconnected(group, clients) or are_many_browsers
-        if are_different_clients and is_unwanted and _is_limit(group, clients, _age):
-            age = median(map(_age, group))
-            silence = median(map(_silence, group))
-            were_mostly_idle = 2 * silence > age
-            is_silence_rounder = abs(remainder(silence, _ROUND_SECONDS)) < abs(remainder(age, _ROUND_SECONDS))
-            if were_mostly_idle and is_silence_rounder:
-                return Cut(Limit.IDLE, silence, tuple(group))
-            return Cut(Limit.LIFETIME, age, tuple(group))
+        if _are_different_clients(group) and _was_end_unwanted(group, clients) and _is_limit(group, clients, _age):
+            return _choose_lifetime_or_idle_limit(group)
     return None
+
+
+def _are_different_clients(group: list[ClientConnection]) -> bool:
+    """Tell whether connections belong to more than one user, or to more than one program."""
+    users = {connection.user for connection in group}
+    programs = {connection.program for connection in group}
+    return len(users) > 1 or len(programs) > 1
+
+
+def _was_end_unwanted(group: list[ClientConnection], clients: list[ClientConnection]) -> bool:
+    """Tell whether a ``group`` of connections that ended at the same age did so against the will of their clients.
+
+    A client that wanted to leave would not reconnect. Neither would many people close their browsers at the same age.
+    """
+    users = {connection.user for connection in group}
+    are_many_browsers = group[0].is_websocket and len(users) >= _MANY_USERS
+    return _most_reconnected(group, clients) or are_many_browsers
+
+
+def _choose_lifetime_or_idle_limit(group: list[ClientConnection]) -> Cut:
+    """Return the limit that best explains why a ``group`` of connections ended at the same age.
+
+    If the connections were idle for most of their life, an idle timeout fits as well as a lifetime limit. People
+    configure round numbers, so the rounder one wins: an age of 62 s after 60 s of silence is an idle timeout.
+    """
+    age = median(map(_age, group))
+    silence = median(map(_silence, group))
+    were_mostly_idle = 2 * silence > age
+    is_silence_rounder = abs(remainder(silence, _ROUND_SECONDS)) < abs(remainder(age, _ROUND_SECONDS))
+    if were_mostly_idle and is_silence_rounder:
+        return Cut(Limit.IDLE, silence, tuple(group))
+    return Cut(Limit.LIFETIME, age, tuple(group))
 
 
 def _find_silent_timeout(clients: list[ClientConnection], min_count: float) -> Cut | None:
@@ -192,15 +229,10 @@ def _peaks(connections: list[ClientConnection], measure: _Measure, min_count: fl
     """
     ordered = sorted(connections, key=measure)
     seconds = [measure(connection) for connection in ordered]
-    # A window is a range of indexes. One begins at each connection, and is as wide as a timer may be off both ways.
-    window_ends = [bisect_right(seconds, value + 2 * _margin(value)) for value in seconds]
-    window_sizes = [end - start for start, end in enumerate(window_ends)]
-    starts_by_falling_size = sorted(range(len(seconds)), key=lambda start: -window_sizes[start])
     groups = []
     is_taken = [False] * len(seconds)
-    for start in starts_by_falling_size:
-        end = window_ends[start]
-        size = window_sizes[start]
+    for start, end in _windows_by_falling_size(seconds):
+        size = end - start
         overlaps_fuller_window = is_taken[start] or is_taken[end - 1]
         if size < max(min_count, 2) or overlaps_fuller_window:
             continue
@@ -209,6 +241,15 @@ def _peaks(connections: list[ClientConnection], measure: _Measure, min_count: fl
         if size >= min_count + _ABOVE_CHANCE * _size_by_chance(seconds, start):
             groups.append(ordered[start:end])
     return groups
+
+
+def _windows_by_falling_size(seconds: list[float]) -> list[tuple[int, int]]:
+    """Return the start and end indexes of the runs of almost equal values in sorted ``seconds``, the longest first.
+
+    One such window begins at each value. It is twice the margin of a timer wide, because a timer can be early or late.
+    """
+    windows = [(start, bisect_right(seconds, value + 2 * _margin(value))) for start, value in enumerate(seconds)]
+    return sorted(windows, key=lambda window: window[1] - window[0], reverse=True)
 
 
 def _size_by_chance(seconds: list[float], start: int) -> float:
@@ -223,26 +264,46 @@ def _is_limit(group: Sequence[ClientConnection], comparable: list[ClientConnecti
     """Tell whether a timeout that still applies has ended a ``group`` of connections, all after a similar time.
 
     ``measure`` returns that time in seconds: the lifetime of a connection, or how long it was idle. A survivor is a
-    ``comparable`` connection that clearly exceeded the time of the group. A timeout leaves few survivors, and none
-    after the group's last end. Connections that all ended at one moment show a single event, and not a timeout.
+    ``comparable`` connection that clearly exceeded the time of the group. A real timeout leaves few survivors.
     """
     first_end = min(connection.ended_at for connection in group)
     last_end = max(connection.ended_at for connection in group)
+    if last_end - first_end < _SAME_MOMENT_SECONDS:
+        return False  # connections that all ended at one moment show a single event, and not a timeout
+
     longest = max(map(measure, group))
     timer_tolerance = _margin(longest)
-    limit_seconds = longest + 2 * timer_tolerance
-    survivors = [connection for connection in comparable if measure(connection) > limit_seconds]
-    # the moment at which the timeout would have ended each survivor
-    passed_limit_at = [survivor.ended_at - measure(survivor) + limit_seconds for survivor in survivors]
-    # a survivor that passed the limit before the group's first end may be older than the timeout, unless still open
-    passed_since_first_end = [time for time in passed_limit_at if time >= first_end]
-    open_count = sum(survivor.ending is Ending.OPEN for survivor in survivors)
-    survivor_count = max(len(passed_since_first_end), open_count)
+    survivors = _find_survivors(comparable, measure, longest + 2 * timer_tolerance)
+    if any(survivor.passed_limit_at > last_end + timer_tolerance for survivor in survivors):
+        return False  # a connection survived after the group's last end, so the timeout no longer applies
+    return len(group) >= _MIN_SHARE * (len(group) + _count_survivors_since(survivors, first_end))
 
-    is_single_event = last_end - first_end < _SAME_MOMENT_SECONDS
-    is_lifted = any(time > last_end + timer_tolerance for time in passed_since_first_end)
-    affects_most = len(group) >= _MIN_SHARE * (len(group) + survivor_count)
-    return affects_most and not is_single_event and not is_lifted
+
+class _Survivor(Struct, frozen=True):
+    """A connection that a suspected timeout has not ended, with the moment at which it should have."""
+
+    passed_limit_at: float
+    is_open: bool
+
+
+def _find_survivors(connections: list[ClientConnection], measure: _Measure, limit_seconds: float) -> list[_Survivor]:
+    """Return the connections whose lifetime or idle time, as ``measure`` returns it, exceeded ``limit_seconds``."""
+    return [
+        _Survivor(connection.ended_at - measure(connection) + limit_seconds, connection.ending is Ending.OPEN)
+        for connection in connections
+        if measure(connection) > limit_seconds
+    ]
+
+
+def _count_survivors_since(survivors: list[_Survivor], first_end: float) -> int:
+    """Return how many survivors speak against a timeout that first ended a connection at ``first_end``.
+
+    A connection that passed the limit earlier proves nothing, because the timeout may not have existed yet. But if the
+    connection is still open, the timeout should have ended it by now.
+    """
+    recent_count = sum(survivor.passed_limit_at >= first_end for survivor in survivors)
+    open_count = sum(survivor.is_open for survivor in survivors)
+    return max(recent_count, open_count)
 
 
 def _margin(seconds: float) -> float:

@@ -58,12 +58,18 @@ def wrong_routes(cluster: Cluster, node: Node) -> tuple[list[ConfiguredRoute], l
     routes = node.configured_routes
     if not isinstance(routes, Seen):
         return [], []
-    covered_nodes = {node.name, *targets_of(routes.value)}
-    # A route to one of several servers with the same name is enough: the shared name is a problem of its own.
-    covered_peers = {other.peer_name for other in cluster.nodes if other.name in covered_nodes}
-    nodes_without_route = [other.name for other in cluster.nodes if other.peer_name not in covered_peers]
+    nodes_without_route = _other_nodes(cluster, {node.name, *targets_of(routes.value)})
     stray_routes = [route for route in routes.value if not route.targets and not route.is_foreign]
     return stray_routes, nodes_without_route
+
+
+def _other_nodes(cluster: Cluster, names: Collection[str]) -> list[str]:
+    """Return the names of the nodes that are not among ``names``, and do not share a server name with one of them.
+
+    A route to one of several servers with the same name is enough, because the shared name is a problem of its own.
+    """
+    server_names = {node.peer_name for node in cluster.nodes if node.name in names}
+    return [node.name for node in cluster.nodes if node.peer_name not in server_names]
 
 
 def former_address(cluster: Cluster, node: Node) -> tuple[ConfiguredRoute, str] | None:
@@ -168,8 +174,8 @@ def is_open(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
 def is_misspelt(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
     """Tell whether the host in a route of the node ``name`` is a typing error, and not just unknown to the doctor.
 
-    It is if the doctor cannot resolve the host, but reaches the nodes that the route is meant for (its ``targets``) at
-    their addresses in other routes.
+    The host is a typing error if the doctor cannot resolve it, although the doctor reaches the nodes that the route is
+    meant for (its ``targets``) at the addresses that other routes have for them.
     """
     is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
     if not is_unresolved or not route.targets:
@@ -178,12 +184,16 @@ def is_misspelt(cluster: Cluster, name: str, route: ConfiguredRoute) -> bool:
         # This node resolves names as the doctor does, and has not started with the route yet. Other routes are not
         # compared, because all nodes can have the same typing error.
         return True
-    responding_nodes = targets_of(other for other in all_configured_routes(cluster) if isinstance(other.probe, Seen))
-    if not responding_nodes.issuperset(route.targets):
+    if not _nodes_reached_through_routes(cluster).issuperset(route.targets):
         return False
     # if the server has opened this route itself, the host does resolve on that node
     has_opened_route = any(is_dialled(node, target) for node, target in _ends(cluster, name, route))
     return not has_opened_route
+
+
+def _nodes_reached_through_routes(cluster: Cluster) -> set[str]:
+    """Return the names of the nodes that responded to the doctor at the address in any configured route."""
+    return targets_of(route for route in all_configured_routes(cluster) if isinstance(route.probe, Seen))
 
 
 def _is_edited_on_this_host(cluster: Cluster, node: Node) -> bool:

@@ -50,59 +50,85 @@ def _stalls_in_log(
 ) -> _Stalls:
     """Find the stalls (pauses of the process) of ``node`` in the last ``seconds``, in a log of ``log_node``.
 
-    That can be the same node. Each line that says that a stream has lost its quorum may mark the end of a stall. It
-    counts if the lines around it confirm that. A stall that the server's own log shows is long: it lasted 10 s or more.
+    The two can be the same node. When a stall ends, a stream logs that it has lost its quorum. Such a line counts if
+    the lines around it confirm a stall. A stall that the server's own log shows is long: it lasted 10 s or more.
     """
     if not log.history:
         return _Stalls([], is_long=False)
-    entries = log.history.entries
-    disconnected_at = (entry.at for entry in entries if entry.peer == node.peer_name)  # as by a restart
     # lines up to this time belong to a restart, or to a stall that is counted already
-    counted_until = max(last_start(node), last_start(log_node), *disconnected_at)
-    closings = [entry for entry in entries if entry.kind is EntryKind.ROUTE_CLOSED]
-    peers_left_at = [closing.at for closing in closings if closing.count >= _ROUTES_OF_A_PEER]
+    counted_until = _last_restart_or_disconnect(node, log_node, log)
+    peers_left_at = _times_of_leaving_peers(log)
     end_times = []
     is_long = False
-    for lost_at in (entry.at for entry in entries if entry.kind is EntryKind.STALLED):
-        is_old = lost_at < counted_until + timing.HEARTBEAT or abs(cluster.observed_at - lost_at) > seconds
-        is_whole_second = not lost_at % 1  # such times do not show which line was first
-        if is_old or is_whole_second:
+    for lost_at in _recent_quorum_losses(log, cluster.observed_at, seconds):
+        if lost_at < counted_until + timing.HEARTBEAT or _is_handover(lost_at, peers_left_at):
             continue
-        # A peer that shuts down hands over its streams, which looks the same. But its routes close right afterwards.
-        if any(0 < left_at - lost_at < _SHUTDOWN_SECONDS for left_at in peers_left_at):
-            continue
-        signs = _stall_signs(log, lost_at, node.peer_name)
-        is_seen_by_itself = log_node is node and signs.of_own_server
-        if is_seen_by_itself or signs.of_peer:
+        nearby_lines = _LinesAroundQuorumLoss(log, lost_at)
+        is_in_own_log = log_node is node and nearby_lines.show_own_stall()
+        if is_in_own_log or nearby_lines.show_stall_of(node.peer_name):
             end_times.append(lost_at)
             counted_until = lost_at
-            is_long |= is_seen_by_itself
+            is_long |= is_in_own_log
     return _Stalls(end_times, is_long)
 
 
-class _StallSigns(NamedTuple):
-    """Whose stall the lines around a loss of quorum suggest: that of the logging server, or that of a given peer."""
+def _last_restart_or_disconnect(node: Node, log_node: Node, log: Log) -> float:
+    """Return when one of two nodes last started, or when the ``log`` of ``log_node`` last showed ``node`` leave."""
+    entries = log.history.entries if log.history else ()
+    disconnected_at = (entry.at for entry in entries if entry.peer == node.peer_name)
+    return max(last_start(node), last_start(log_node), *disconnected_at)
 
-    of_own_server: bool
-    of_peer: bool
+
+def _is_handover(lost_at: float, peers_left_at: list[float]) -> bool:
+    """Tell whether a stream lost its quorum at ``lost_at`` because a peer was shutting down.
+
+    Such a peer hands over its streams, which looks like a stall. But its routes close right afterwards.
+    """
+    return any(0 < left_at - lost_at < _SHUTDOWN_SECONDS for left_at in peers_left_at)
 
 
-def _stall_signs(log: Log, lost_at: float, peer_name: str) -> _StallSigns:
-    """Tell whether the lines of a log around a stream's loss of quorum at ``lost_at`` show the end of a stall.
+def _times_of_leaving_peers(log: Log) -> list[float]:
+    """Return the times at which as many routes closed together as one peer has."""
+    entries = log.history.entries if log.history else ()
+    return [entry.at for entry in entries if entry.kind is EntryKind.ROUTE_CLOSED and entry.count >= _ROUTES_OF_A_PEER]
 
-    When a stall ends, all timers of the stalled server expire together. So its own log shows a silence, and then that
-    it wins several elections at once. Another server has taken over streams just before, and names the stalled server,
-    ``peer_name``, as the new meta leader.
+
+def _recent_quorum_losses(log: Log, now: float, seconds: float) -> list[float]:
+    """Return the times in the last ``seconds`` at which a stream lost its quorum.
+
+    Times in whole seconds are left out, because such a log does not show which of two lines was first.
     """
     entries = log.history.entries if log.history else ()
-    nearby = [entry for entry in entries if entry.until > lost_at - timing.ELECTION_TIMEOUT_MAX]
-    just_before = [entry for entry in nearby if entry.at < lost_at - timing.HEARTBEAT]
-    elections = [entry for entry in nearby if entry.kind in _ELECTED and abs(entry.at - lost_at) < _AT_ONCE_SECONDS]
-    was_silent = not just_before
-    won_several = len(elections) > 1 and any(election.stream for election in elections)
-    took_over_streams = any(entry.stream for entry in just_before)
-    names_peer_as_leader = any(election.about == peer_name for election in elections)
-    return _StallSigns(of_own_server=was_silent and won_several, of_peer=took_over_streams and names_peer_as_leader)
+    times = [entry.at for entry in entries if entry.kind is EntryKind.STALLED]
+    return [time for time in times if abs(now - time) <= seconds and time % 1 != 0]
+
+
+class _LinesAroundQuorumLoss:
+    """The lines that a server logged just before a stream lost its quorum, and the elections at that same moment."""
+
+    def __init__(self, log: Log, lost_at: float) -> None:
+        entries = log.history.entries if log.history else ()
+        nearby = [entry for entry in entries if entry.until > lost_at - timing.ELECTION_TIMEOUT_MAX]
+        self.just_before = [entry for entry in nearby if entry.at < lost_at - timing.HEARTBEAT]
+        self.elections = [
+            entry for entry in nearby if entry.kind in _ELECTED and abs(entry.at - lost_at) < _AT_ONCE_SECONDS
+        ]
+
+    def show_own_stall(self) -> bool:
+        """Tell whether the server that wrote the log has just ended a stall.
+
+        A stalled server logs nothing. Then all its timers expire together, so it wins several elections at once.
+        """
+        won_several = len(self.elections) > 1 and any(election.stream for election in self.elections)
+        return not self.just_before and won_several
+
+    def show_stall_of(self, peer_name: str) -> bool:
+        """Tell whether another server, ``peer_name``, has just ended a stall.
+
+        The server that wrote the log takes over streams during the stall, and then names the peer as the meta leader.
+        """
+        took_over_streams = any(entry.stream for entry in self.just_before)
+        return took_over_streams and any(election.about == peer_name for election in self.elections)
 
 
 def delays(cluster: Cluster, node: Node) -> tuple[float, float]:

@@ -38,12 +38,7 @@ def comparable_secrets(settings: Settings, keys: Mapping[str, str]) -> Generator
     """
     if len(set(keys.values())) < 2:  # noqa: PLR2004 - one key: all can be compared
         return settings
-    secret_paths = {setting.path for setting in chain.from_iterable(settings.values()) if setting.secret}
-
-    def blank(setting: Setting) -> Setting:
-        return replace(setting, shown=NOT_COMPARABLE) if setting.path in secret_paths else setting
-
-    blanked = {node: tuple(map(blank, node_settings)) for node, node_settings in settings.items()}
+    blanked = _blank_secrets(settings)
     why = Missing(
         State.UNREADABLE,
         "its secrets cannot be compared, because the bundles were made without a common operator seed in "
@@ -53,6 +48,16 @@ def comparable_secrets(settings: Settings, keys: Mapping[str, str]) -> Generator
         if any(setting.secret for setting in node_settings):
             yield Gap(node, why)
     return blanked
+
+
+def _blank_secrets(settings: Settings) -> Settings:
+    """Return the settings of all nodes, with one placeholder as the value of each that is secret on any node."""
+    secret_paths = {setting.path for setting in chain.from_iterable(settings.values()) if setting.secret}
+
+    def blank(setting: Setting) -> Setting:
+        return replace(setting, shown=NOT_COMPARABLE) if setting.path in secret_paths else setting
+
+    return {node: tuple(map(blank, node_settings)) for node, node_settings in settings.items()}
 
 
 def model_of(grouped: list[tuple[str, ...]]) -> str | None:

@@ -88,12 +88,17 @@ def _check_client_addresses(cluster: Cluster) -> Iterator[Finding]:
         owners = _owners_of(cluster, address, addresses_by_node)
         belongs_to_another_node = len(owners) == 1 and owners[0] != node.name
         if belongs_to_another_node:
-            right_addresses = (format_address(host, port) for host, port in addresses_by_node[node.name] if port)
-            expected = next(right_addresses, _UNKNOWN_OWN_ADDRESS)
+            expected = _address_to_advertise(addresses_by_node[node.name])
             entry = EvidenceEntry(node.name, advertised.where, expected, advertised.text)
             evidence_by_owner_and_address.setdefault((owners[0], advertised.text), []).append(entry)
     for (owner, address_text), entries in sorted(evidence_by_owner_and_address.items()):
         yield _foreign_client_address_finding(owner, address_text, entries)
+
+
+def _address_to_advertise(own_addresses: tuple[_Address, ...]) -> str:
+    """Return the first of a node's own client addresses that has a port, or a placeholder if none is known."""
+    formatted = (format_address(host, port) for host, port in own_addresses if port)
+    return next(formatted, _UNKNOWN_OWN_ADDRESS)
 
 
 def _owners_of(cluster: Cluster, address: _Address, addresses_by_node: dict[str, tuple[_Address, ...]]) -> list[str]:
@@ -208,22 +213,25 @@ def _client_port(node: Node) -> int | None:
 
 
 def _client_addresses(cluster: Cluster, node: Node) -> tuple[_Address, ...]:
-    """Return the client addresses of a node: its port at the hosts that it listens on and that routes to it name.
-
-    The host by which the doctor reached it is not among them: it may be that of a load balancer. Neither is that in
-    VARZ, which is the one that the server advertises.
-    """
+    """Return the addresses at which clients reach a node directly; none if its client port is unknown."""
     port = _client_port(node)
+    hosts = _own_hosts(cluster, node)
+    return tuple((host, port) for host in hosts) if port else ()
+
+
+def _own_hosts(cluster: Cluster, node: Node) -> list[str]:
+    """Return the hosts that surely belong to a node: those in the routes to it, and the one that it listens on.
+
+    The host by which the doctor reached the node is left out, because it may be a load balancer. The host in VARZ is
+    left out too, because it is only what the server advertises.
+    """
     hosts: list[str | None] = []
     for route_address in route_addresses(cluster, node.name):
         route_host, _ = _parse_address(route_address, None)
         hosts.append(route_host)
     if isinstance(node.nats_config, Seen) and node.nats_config.value.client is not None:
         hosts.append(node.nats_config.value.client.host)
-    if not port:
-        return ()
-    specific_hosts = [host.lower() for host in hosts if host and host not in ALL_INTERFACES]
-    return tuple((host, port) for host in dict.fromkeys(specific_hosts))
+    return list(dict.fromkeys(host.lower() for host in hosts if host and host not in ALL_INTERFACES))
 
 
 def _parse_address(text: str, default_port: int | None) -> _Address:

@@ -14,6 +14,8 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
+    Node,
+    Pod,
     Remedy,
     RequestEffect,
     SettingChange,
@@ -102,20 +104,27 @@ def setting_dropped(cluster: Cluster) -> Iterator[Finding | Gap]:
     lost_already: dict[str, dict[str, DroppedSetting]] = {}
     nodes_with_foreign_files = DataIdentity(cluster).foreign_files
     for node in cluster.nodes:
-        separating_keys = {setting.key for setting in separating_settings(cluster, node)}
-        for setting in dropped_settings(cluster, node):
-            separates_node = setting.key in separating_keys  # CF014 reports an edit that cuts a node off its cluster
-            is_whole_file = setting.key == setting.file  # CF001 reports an unusable file
-            # ID008 reports a node whose files have another identity than its data
-            is_of_other_identity = setting.block == "identity" and node.name in nodes_with_foreign_files
-            if not (separates_node or is_whole_file or is_of_other_identity):
-                lost_at_next_start.setdefault(setting.key, {})[node.name] = setting
+        for setting in _pending_losses(cluster, node, has_foreign_files=node.name in nodes_with_foreign_files):
+            lost_at_next_start.setdefault(setting.key, {})[node.name] = setting
         for setting in lost_at_last_start(node):
             lost_already.setdefault(setting.key, {})[node.name] = setting
     for key, settings in lost_already.items():
         yield _effective_loss_finding(cluster, key, settings)
     for key, settings in lost_at_next_start.items():
         yield _pending_loss_finding(cluster, key, settings)
+
+
+def _pending_losses(cluster: Cluster, node: Node, *, has_foreign_files: bool) -> Iterator[DroppedSetting]:
+    """Yield the settings that a node will lose at its next start, except those that another check reports."""
+    separating_keys = {setting.key for setting in separating_settings(cluster, node)}
+    for setting in dropped_settings(cluster, node):
+        if setting.key in separating_keys:
+            continue  # CF014 reports an edit that cuts a node off its cluster
+        if setting.key == setting.file:
+            continue  # the whole file is unusable, which CF001 reports
+        if setting.block == "identity" and has_foreign_files:
+            continue  # ID008 reports a node whose files have another identity than its data
+        yield setting
 
 
 def _pending_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:
@@ -176,8 +185,7 @@ def _with_failed_pods(cluster: Cluster, finding: Finding, running_node: str) -> 
     failed_nodes = []
     for node, pod in pods_of(cluster):
         shares_file = origin and origin_of(node, "symphony.config") == origin
-        has_crashed = bool(pod.waiting) and pod.last_exit is not None and not pod.last_exit.out_of_memory
-        if shares_file and has_crashed and fatal_line(node) is None:
+        if shares_file and _crashes_for_unknown_reason(node, pod):
             failed_nodes.append(node.name)
     if not failed_nodes:
         return finding
@@ -188,6 +196,13 @@ def _with_failed_pods(cluster: Cluster, finding: Finding, running_node: str) -> 
         severity=Severity.ERROR,
         explains=(*finding.explains, *OF_ABSENT_SERVER),  # the checks that report the symptoms of a stopped server
     )
+
+
+def _crashes_for_unknown_reason(node: Node, pod: Pod) -> bool:
+    """Tell whether a pod waits to restart after a crash that neither its memory limit nor its log explains."""
+    if not pod.waiting or pod.last_exit is None:
+        return False
+    return not pod.last_exit.out_of_memory and fatal_line(node) is None
 
 
 def _effective_loss_finding(cluster: Cluster, key: str, settings: Mapping[str, DroppedSetting]) -> Finding:

@@ -45,22 +45,36 @@ def symphony_not_loaded(cluster: Cluster) -> Iterator[Finding | Gap]:
     see whether the content is new, so they share one note.
     """
     possibly_outdated_nodes = []
-    for node in cluster.nodes:
-        if node.is_down or terminating(node) is not None:
-            continue  # its next start loads the file anyway
+    for node in _nodes_that_keep_running(cluster):
         if not isinstance(node.symphony_config, Seen):
             yield from gaps_in(node.name, node.symphony_config)
             continue
         is_file_newer = is_written_since_start(cluster, node, _FILE)  # None if the start time is unknown
         outdated_issuer = _outdated_issuer(node)
-        if outdated_issuer is not None and is_file_newer is None:
-            yield Gap(node.name, _NO_START)
-        elif outdated_issuer is not None and is_file_newer:
-            yield _former_issuer_finding(node, outdated_issuer)
+        if outdated_issuer is not None:
+            yield from _report_outdated_issuer(node, outdated_issuer, is_file_newer=is_file_newer)
         elif is_file_newer and not _was_only_rewritten(cluster, node):
             possibly_outdated_nodes.append(node)
     if possibly_outdated_nodes:
         yield _newer_files_finding(possibly_outdated_nodes)
+
+
+def _nodes_that_keep_running(cluster: Cluster) -> Iterator[Node]:
+    """Yield the nodes that are neither down nor terminating. The others load their file at the next start anyway."""
+    return (node for node in cluster.nodes if not node.is_down and terminating(node) is None)
+
+
+def _report_outdated_issuer(
+    node: Node, evidence: EvidenceEntry, *, is_file_newer: bool | None
+) -> Iterator[Finding | Gap]:
+    """Report an instance that announces another issuer than its file has, if the file was written after its start.
+
+    ``is_file_newer`` is ``None`` if the start time is unknown, which is a gap.
+    """
+    if is_file_newer is None:
+        yield Gap(node.name, _NO_START)
+    elif is_file_newer:
+        yield _former_issuer_finding(node, evidence)
 
 
 def _outdated_issuer(node: Node) -> EvidenceEntry | None:

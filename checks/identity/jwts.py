@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple, TypeGuard
 
 from symphony_doctor.api import (
@@ -75,12 +76,16 @@ def jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
             entry = EvidenceEntry(name, invalid.where, f"a valid JWT of {short_key(invalid.key)}", invalid.flaw)
             flaws.setdefault(("nats.config", invalid.key), []).append(entry)
     for name, symphony_config in symphony_configs.items():
-        for located in symphony_config.value.tokens:
-            if not located.value.signature_valid:
-                entry = EvidenceEntry(name, located.where, "a valid signature", BAD_SIGNATURE)
-                flaws.setdefault(("symphony.config", located.value.subject), []).append(entry)
+        for located in _with_bad_signature(symphony_config.value.tokens):
+            entry = EvidenceEntry(name, located.where, "a valid signature", BAD_SIGNATURE)
+            flaws.setdefault(("symphony.config", located.value.subject), []).append(entry)
     for (file, key), evidence in sorted(flaws.items()):
         yield _invalid_jwt_finding(cluster, file, key, evidence)
+
+
+def _with_bad_signature(tokens: Iterable[Located[Token]]) -> list[Located[Token]]:
+    """Return the JWTs whose signature does not match their content."""
+    return [located for located in tokens if not located.value.signature_valid]
 
 
 def _invalid_jwt_finding(cluster: Cluster, file: str, key: str, evidence: list[EvidenceEntry]) -> Finding:
@@ -139,6 +144,11 @@ def _invalid_jwts(config: NatsConfig) -> Iterator[_InvalidJwt]:
         elif isinstance(token, Token):
             valid_operators.append(token)
 
+    yield from _invalid_preloaded_jwts(config, valid_operators)
+
+
+def _invalid_preloaded_jwts(config: NatsConfig, valid_operators: list[Token]) -> Iterator[_InvalidJwt]:
+    """Yield the account JWTs in resolver_preload that a server which trusts ``valid_operators`` would not accept."""
     operator = None
     if valid_operators:
         operator = OperatorIdentity(tuple(token.subject for token in valid_operators), tuple(valid_operators))
@@ -174,11 +184,7 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
     """
     operators = yield from require(cluster, lambda node: node.operator)
     claims = yield from require(cluster, lambda node: node.account_claims)
-    if isinstance(cluster.credentials, Seen):
-        yield from _credentials_expiry_findings(cluster.credentials.value, cluster.observed_at, soon_days)
-        yield from _refused_credentials_findings(cluster, cluster.credentials.value)
-    elif not cluster.credentials.is_absence:  # credentials were given, but could not be read
-        yield Gap(None, cluster.credentials)
+    yield from _check_given_credentials(cluster, soon_days)
 
     # both by the key of the operator or account; `places` has where each node's copy was read
     tokens, places = _jwts_in_use(cluster, operators, claims)
@@ -206,6 +212,15 @@ def jwt_expiry(cluster: Cluster, *, soon_days: int = 30) -> Iterator[Finding | G
             remedies=remedy,
             severity=severity,
         )
+
+
+def _check_given_credentials(cluster: Cluster, soon_days: int) -> Iterator[Finding | Gap]:
+    """Report the credentials that the doctor was given if they expire, or if the servers will refuse their user."""
+    if isinstance(cluster.credentials, Seen):
+        yield from _credentials_expiry_findings(cluster.credentials.value, cluster.observed_at, soon_days)
+        yield from _refused_credentials_findings(cluster, cluster.credentials.value)
+    elif not cluster.credentials.is_absence:  # credentials were given, but could not be read
+        yield Gap(None, cluster.credentials)
 
 
 def _jwts_in_use(
@@ -252,7 +267,7 @@ def _renew_account(cluster: Cluster, token: Token, key: str) -> Remedy:
     running = [node for node in cluster.nodes if not node.is_down]
     if not has_expired or not running:
         return Remedy(title, (push,), Risk.SAFE)
-    # unhealthy nodes restart first, because what they lack would hold up the restart of the others
+    # unhealthy nodes restart first: as long as they are unhealthy, they would hold up the restart of the other nodes
     running.sort(key=_is_healthy_or_unknown)
     restarts = restart_commands(tuple(node.name for node in running), wait=WAIT_UP)
     return Remedy(title, (push, *restarts), Risk.DISRUPTIVE, follow_ups=("Restart each node, one at a time",))
@@ -279,31 +294,42 @@ def _has_renewed_operator(cluster: Cluster, name: str, in_use: Token) -> bool:
 
 def _refused_credentials_findings(cluster: Cluster, credentials: tuple[Located[Token], ...]) -> Iterator[Finding]:
     """Yield a finding for each given user that its account has revoked, or whose account the cluster does not have."""
-    accounts_by_node, gaps = known(cluster, lambda node: node.accounts)
-    existing_accounts: set[str] = set()
-    existing_accounts.update(*(seen.value for seen in accounts_by_node.values()))
-    for node in cluster.nodes:
-        existing_accounts.update(entry.account for entry in items_of(node.preload))
-    are_all_accounts_known = existing_accounts and not gaps
-
+    all_accounts = _all_account_keys(cluster)
     for located in credentials:
-        user = located.value
-        if not user.account:
-            continue  # its account is unknown
-        account = cluster.account(user.account)
-        if account is not None and account.token.has_revoked(user):
-            state = f"is revoked by account {token_words(account.token)}"
-        elif are_all_accounts_known and user.account not in existing_accounts:
-            state = f"belongs to account {short_key(user.account)}, which this cluster does not have"
-        else:
-            continue
-        yield _credentials_finding(
-            located,
-            state,
-            detail="The servers will refuse this user.",
-            expected="a user of this cluster",
-            task="Use other credentials, or create new ones",
-        )
+        refusal = _why_refused(cluster, located.value, all_accounts)
+        if refusal is not None:
+            yield _credentials_finding(
+                located,
+                refusal,
+                detail="The servers will refuse this user.",
+                expected="a user of this cluster",
+                task="Use other credentials, or create new ones",
+            )
+
+
+def _all_account_keys(cluster: Cluster) -> set[str] | None:
+    """Return the keys of all accounts that any node stores or preloads; ``None`` if the list may be incomplete."""
+    accounts_by_node, gaps = known(cluster, lambda node: node.accounts)
+    keys: set[str] = set()
+    keys.update(*(seen.value for seen in accounts_by_node.values()))
+    for node in cluster.nodes:
+        keys.update(entry.account for entry in items_of(node.preload))
+    return keys if keys and not gaps else None
+
+
+def _why_refused(cluster: Cluster, user: Token, all_accounts: set[str] | None) -> str | None:
+    """Return why the servers will refuse a user, as the end of a sentence; ``None`` if no reason is known.
+
+    ``all_accounts`` are the keys of the cluster's accounts, or ``None`` if they are not all known.
+    """
+    if not user.account:
+        return None  # its account is unknown
+    account = cluster.account(user.account)
+    if account is not None and account.token.has_revoked(user):
+        return f"is revoked by account {token_words(account.token)}"
+    if all_accounts is not None and user.account not in all_accounts:
+        return f"belongs to account {short_key(user.account)}, which this cluster does not have"
+    return None
 
 
 def _credentials_expiry_findings(

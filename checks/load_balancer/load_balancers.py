@@ -75,19 +75,29 @@ def lb_websocket_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     pools, gaps = pools_of(cluster, Service.WEBSOCKET)
     yield from gaps
     for placed in pools:
-        pool = placed.pool
-        active_addresses = addresses(server for server in pool.servers if not (server.backup or server.unused))
-        has_several_servers = len(active_addresses) > 1
-        # `open_ended` is the reason why the pool may have more servers than the file lists, or empty
-        may_distribute = has_several_servers or bool(pool.open_ended)
-        if isinstance(pool.affinity, Seen) or not may_distribute:
-            continue
-        if not pool.affinity.is_absence:
-            yield Gap(None, pool.affinity)  # it is unknown whether the pool has affinity
-        elif not has_several_servers:
-            yield Gap(None, Missing(State.UNREADABLE, pool.open_ended))  # it is unknown whether it needs affinity
-        else:
-            yield _no_affinity(placed, pool.affinity)
+        yield from _check_affinity(placed)
+
+
+def _check_affinity(placed: PoolInFile) -> Iterator[Finding | Gap]:
+    """Report a pool that has several active servers and no session affinity, or a gap if either fact is unknown."""
+    pool = placed.pool
+    if isinstance(pool.affinity, Seen):
+        return
+    has_several_servers = _count_active_servers(placed) > 1
+    why_more_servers_possible = pool.open_ended  # empty if the file lists all servers of the pool
+    if not has_several_servers and not why_more_servers_possible:
+        return  # all connections go to one node anyway
+    if not pool.affinity.is_absence:
+        yield Gap(None, pool.affinity)  # it is unknown whether the pool has affinity
+    elif has_several_servers:
+        yield _no_affinity(placed, pool.affinity)
+    else:
+        yield Gap(None, Missing(State.UNREADABLE, why_more_servers_possible))
+
+
+def _count_active_servers(placed: PoolInFile) -> int:
+    """Return the number of addresses in a pool that get connections, without backup servers and unused ones."""
+    return len(addresses(server for server in placed.pool.servers if not (server.backup or server.unused)))
 
 
 def _no_affinity(placed: PoolInFile, affinity: Missing) -> Finding:
@@ -145,12 +155,7 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
         if not placed.pool.used_by:
             why = f"no server in {placed.path} forwards to {placed.pool.title}"
             yield Gap(None, Missing(State.ABSENT, why, placed.pool.where))
-        for forwarding in _over_http(placed):
-            # obstacles are the wrong or missing lines that keep a handshake from reaching the node
-            if isinstance(forwarding.obstacles, Missing):
-                yield Gap(None, forwarding.obstacles)
-            elif forwarding.obstacles.value:
-                yield _no_upgrade(placed, forwarding, forwarding.obstacles.value)
+        yield from _check_handshake_forwarding(placed)
         for forwarding in placed.pool.used_by:
             # TLS or a PROXY header toward nodes that do not expect it
             yield from unexpected(cluster, Service.WEBSOCKET, placed, forwarding)
@@ -158,14 +163,33 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
         yield from _same_origin(cluster)
 
 
-def _same_origin(cluster: Cluster) -> Iterator[Finding]:
-    """Report nodes with websocket.same_origin and without TLS: a page that a proxy serves with https never matches."""
+def _check_handshake_forwarding(placed: PoolInFile) -> Iterator[Finding | Gap]:
+    """Report each HTTP forwarding to a pool where wrong or missing lines keep a WebSocket handshake from the node."""
+    for forwarding in _over_http(placed):
+        faulty_lines = forwarding.obstacles
+        if isinstance(faulty_lines, Missing):
+            yield Gap(None, faulty_lines)
+        elif faulty_lines.value:
+            yield _no_upgrade(placed, forwarding, faulty_lines.value)
+
+
+def _same_origin_without_tls(cluster: Cluster) -> dict[str, str]:
+    """Return, by node, the file and line that turn on websocket.same_origin for a WebSocket port without TLS."""
     places: dict[str, str] = {}
     for node in cluster.nodes:
         if isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls:
             for setting in node.nats_config.value.settings:
                 if setting.path == ("websocket", "same_origin") and setting.shown == "true":
                     places[node.name] = setting.where
+    return places
+
+
+def _same_origin(cluster: Cluster) -> Iterator[Finding]:
+    """Report the nodes that have websocket.same_origin, but no TLS on their WebSocket port.
+
+    Such a node accepts only pages whose address begins with http. A load balancer serves the pages with https.
+    """
+    places = _same_origin_without_tls(cluster)
     if places:
         instruction = "replace websocket.same_origin by allowed_origins with the public address, such as https://HOST"
         yield node_finding(
@@ -237,13 +261,20 @@ def lb_nats_not_passthrough(cluster: Cluster) -> Iterator[Finding | Gap]:
             yield _waits_for_tls(placed, waiting_for_tls)
         if over_http := _over_http(placed):
             yield _forwards_as_http(placed, over_http)
-            continue  # TLS and the PROXY protocol matter only once the pool is forwarded as TCP
-        for forwarding in placed.pool.used_by:
-            if finding := ended_tls(cluster, placed, forwarding):  # the load balancer terminates the clients' TLS
-                yield finding
-            else:
-                # TLS or a PROXY header toward nodes that do not expect it
-                yield from unexpected(cluster, Service.NATS, placed, forwarding)
+        else:
+            yield from _check_tcp_forwarding(cluster, placed)
+
+
+def _check_tcp_forwarding(cluster: Cluster, placed: PoolInFile) -> Iterator[Finding | Gap]:
+    """Report a load balancer that forwards NATS connections as TCP, but does not leave them unchanged.
+
+    It either terminates the clients' TLS, or it sends TLS or a PROXY header to nodes that do not expect it.
+    """
+    for forwarding in placed.pool.used_by:
+        if finding := ended_tls(cluster, placed, forwarding):
+            yield finding
+        else:
+            yield from unexpected(cluster, Service.NATS, placed, forwarding)
 
 
 def _forwards_as_http(placed: PoolInFile, over_http: list[Forwarding]) -> Finding:

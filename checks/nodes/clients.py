@@ -251,11 +251,7 @@ def _handshakes_finding(cluster: Cluster, reason: str, events_by_node: dict[str,
             remedies = [_APPEND_INTERMEDIATE_REMEDY, replace(remedy, is_alternative=True)]
         if issuers := dict.fromkeys(certificate.issuer for certificate in certificates):
             detail += f" {listing(issuers)} signed the certificate."
-    evidence: list[EvidenceEntry] = []
-    for node, events in events_by_node.items():
-        evidence += (
-            EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text) for event in events[:3]
-        )
+    evidence = _failed_handshake_evidence(events_by_node)
     return node_finding(
         title=title.format(listing(events_by_node)),
         detail=detail,
@@ -263,6 +259,16 @@ def _handshakes_finding(cluster: Cluster, reason: str, events_by_node: dict[str,
         evidence=evidence,
         remedies=remedies,
     )
+
+
+def _failed_handshake_evidence(events_by_node: dict[str, list[LogEvent]]) -> list[EvidenceEntry]:
+    """Return the first three log lines of each node about failed TLS handshakes."""
+    evidence: list[EvidenceEntry] = []
+    for node, events in events_by_node.items():
+        evidence += (
+            EvidenceEntry(node, event.where, "a TLS handshake that succeeds", event.text) for event in events[:3]
+        )
+    return evidence
 
 
 def _client_port_certificates(cluster: Cluster, names: Collection[str]) -> Iterator[Certificate]:
@@ -314,13 +320,20 @@ def client_permissions(
         if request and not request.startswith(_MONITORING_REQUESTS):
             violations_by_client.setdefault(client, {}).setdefault(request, []).append((node, event))
     for client, by_request in sorted(violations_by_client.items()):
-        frequent = {}
-        for request, violations in by_request.items():
-            attempts = _line_count(event for _, event in violations)
-            if attempts >= least_attempts:
-                frequent[request] = violations
-        if frequent:
+        if frequent := _frequent_violations(by_request, least_attempts):
             yield _permissions_finding(client, frequent)
+
+
+def _frequent_violations(
+    violations_by_request: dict[str, list[tuple[str, LogEvent]]], least_attempts: float
+) -> dict[str, list[tuple[str, LogEvent]]]:
+    """Keep only the requests that a client was denied at least ``least_attempts`` times, on all nodes together."""
+    frequent = {}
+    for request, violations in violations_by_request.items():
+        attempts = _line_count(event for _, event in violations)
+        if attempts >= least_attempts:
+            frequent[request] = violations
+    return frequent
 
 
 def _permissions_finding(client: str, events_by_request: dict[str, list[tuple[str, LogEvent]]]) -> Finding:
@@ -368,9 +381,7 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
     """
     servers = yield from require(cluster, lambda node: node.server)
     drops_by_node = _dropped_clients(cluster)
-    # a client reconnects to any node, so its drops are added over all of them
-    total_drops = sum((drops.counts for drops in drops_by_node.values()), Counter[str]())
-    often_dropped_clients = {client for client, count in total_drops.items() if count > most_per_day}
+    often_dropped_clients = _often_dropped_clients(drops_by_node.values(), most_per_day)
     for node, drops in drops_by_node.items():
         server = servers.get(node)
         if server is not None and _has_many_slow_consumers(cluster, server.value, most_per_day):
@@ -379,6 +390,15 @@ def slow_consumers(cluster: Cluster, *, most_per_day: float = 2.0) -> Iterator[F
             # the server's own counter is not too high, so the finding names only the clients
             yield _slow_consumers_finding(cluster, node, drops, server=None, most_per_day=most_per_day)
     yield from _backlogs(cluster, often_dropped_clients)
+
+
+def _often_dropped_clients(drops_of_nodes: Iterable[_Drops], most_per_day: float) -> set[str]:
+    """Return the clients that were disconnected as slow consumers more than ``most_per_day`` times.
+
+    A client reconnects to any node, so the counts of all nodes are added up.
+    """
+    total_drops = sum((drops.counts for drops in drops_of_nodes), Counter[str]())
+    return {client for client, count in total_drops.items() if count > most_per_day}
 
 
 class _Drops(NamedTuple):
@@ -443,13 +463,12 @@ def _dropped_clients(cluster: Cluster) -> dict[str, _Drops]:
 
 
 def _backlogs(cluster: Cluster, reported_clients: set[str]) -> Iterator[Finding | Gap]:
-    """Report clients whose backlog of pending bytes has not shrunk, and still contains messages of the earlier sample.
+    """Report clients that read so slowly that the server has the same bytes pending for them in two samples.
 
-    With a single sample, a backlog is only a gap. ``reported_clients`` have a finding already, and get no second one.
+    If there is only one sample, a backlog may be momentary, so it is a gap. The ``reported_clients`` already have a
+    finding as slow consumers, and get no second one.
     """
-    earlier_loads = _client_loads(earlier_sample(cluster))
-    # by node and by the number of the connection
-    earlier_backlogs = {(node, load.number): load for node, load in earlier_loads if load.pending_bytes}
+    earlier_backlogs = _earlier_backlogs(cluster)
     findings_by_client = {}
     for node, load in _client_loads(cluster):
         client = _describe_client(cluster, load.host, load.account, load.name)
@@ -466,6 +485,11 @@ def _backlogs(cluster: Cluster, reported_clients: set[str]) -> Iterator[Finding 
                 remedies=Remedy(_READ_FASTER_ADVICE, ()),
             )
     yield from (finding for client, finding in findings_by_client.items() if client not in reported_clients)
+
+
+def _earlier_backlogs(cluster: Cluster) -> dict[tuple[str, int], ClientLoad]:
+    """Return the connections that had pending bytes in the earlier sample, by node and connection number."""
+    return {(node, load.number): load for node, load in _client_loads(earlier_sample(cluster)) if load.pending_bytes}
 
 
 def _is_backlog_stuck(earlier: ClientLoad, later: ClientLoad) -> bool:
@@ -500,15 +524,10 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
     for node, seen in servers.items():
         if seen.value.client_loads is None:
             yield Gap(node, Missing.of(Reason.UNKNOWN, detail="the load of each client"))
-    connections_by_client: dict[tuple[str, str], list[tuple[str, ClientLoad]]] = {}
-    for node, load in _client_loads(cluster):
-        connections_by_client.setdefault((load.account, load.name or load.host), []).append((node, load))
-    for (account, name_or_host), connections in sorted(connections_by_client.items()):
+    for (account, name_or_host), connections in sorted(_connections_by_client(cluster).items()):
         loads = [load for _, load in connections]
         count = sum(load.subscriptions for load in loads)
-        is_symphony = account == cluster.symphony_account
-        limit = most_subscriptions * (10 * cluster.size) if is_symphony else most_subscriptions
-        if count > limit:
+        if count > _subscription_limit(cluster, account, most_subscriptions):
             hosts = listing(sorted({load.host for load in loads}), 3)
             yield node_finding(
                 title=f"The {_describe_client(cluster, hosts, account, loads[0].name)} has {count:,} subscriptions",
@@ -519,6 +538,21 @@ def subscription_leak(cluster: Cluster, *, most_subscriptions: float = 10_000) -
                 ),
                 remedies=Remedy("Restart the client to free them, and correct it so that it unsubscribes", ()),
             )
+
+
+def _connections_by_client(cluster: Cluster) -> dict[tuple[str, str], list[tuple[str, ClientLoad]]]:
+    """Group the connections, each with its node, by account and client name; by account and host if it has no name."""
+    connections: dict[tuple[str, str], list[tuple[str, ClientLoad]]] = {}
+    for node, load in _client_loads(cluster):
+        connections.setdefault((load.account, load.name or load.host), []).append((node, load))
+    return connections
+
+
+def _subscription_limit(cluster: Cluster, account: str, most_subscriptions: float) -> float:
+    """Return how many subscriptions a client of ``account`` may have. Symphony may have ten times as many per node."""
+    if account == cluster.symphony_account:
+        return most_subscriptions * (10 * cluster.size)
+    return most_subscriptions
 
 
 def _client_loads(cluster: Cluster) -> Iterator[tuple[str, ClientLoad]]:

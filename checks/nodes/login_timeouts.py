@@ -103,25 +103,37 @@ def _timeouts_finding(
 def _timed_out_logins(address: ClientAddress, since: float) -> list[ClientConnection]:
     """Return the logins from an address that have timed out since a time, oldest first.
 
-    Return none if they are rare among its logins, or if they do not come from real clients.
+    Return an empty list if timeouts are rare among the address's logins, or if they do not come from real clients.
     """
+    recent = _connections_since(address, since)
+    timed_out = [connection for connection in recent if connection.ending is Ending.LOGIN_TIMEOUT]
+    login_count = sum(map(_has_logged_in, recent))
+    are_clients = _are_real_clients(address, timed_out, has_logins=login_count > 0)
+    is_common = len(timed_out) >= _LEAST_SHARE * (len(timed_out) + login_count)
+    return timed_out if are_clients and is_common else []
+
+
+def _connections_since(address: ClientAddress, since: float) -> list[ClientConnection]:
+    """Return the connections from an address that had not ended before ``since``, oldest first."""
     # the keys of `address.nodes` are the connections from this address
     recent = [connection for connection in address.nodes if connection.ended_at >= since]
-    recent.sort(key=lambda connection: connection.started_at)
-    timed_out = [connection for connection in recent if connection.ending is Ending.LOGIN_TIMEOUT]
-    # a connection has a program only if its client has sent CONNECT
-    logged_in = [
-        connection
-        for connection in recent
-        if connection.program and connection.ending is not Ending.LOGIN_TIMEOUT and not connection.is_doctor
-    ]
+    return sorted(recent, key=lambda connection: connection.started_at)
+
+
+def _has_logged_in(connection: ClientConnection) -> bool:
+    """Tell whether a client other than the doctor has sent CONNECT in time. Only CONNECT names the program."""
+    return bool(connection.program) and connection.ending is not Ending.LOGIN_TIMEOUT and not connection.is_doctor
+
+
+def _are_real_clients(address: ClientAddress, timed_out: list[ClientConnection], *, has_logins: bool) -> bool:
+    """Tell whether the logins that ``timed_out`` come from clients, and not from health checks, scans or the doctor.
+
+    ``has_logins`` says whether other logins from the same address have succeeded.
+    """
     if address.is_websocket:
-        # health checks and port scans do not open a WebSocket, but the doctor on a busy node does
-        are_clients = bool(logged_in) or not is_loopback(address.host)
-    else:
-        are_clients = bool(logged_in) and not is_health_check(address, timed_out)
-    is_common = len(timed_out) >= _LEAST_SHARE * (len(timed_out) + len(logged_in))
-    return timed_out if are_clients and is_common else []
+        # Health checks and port scans do not open a WebSocket. The doctor does, and can time out on its own busy node.
+        return has_logins or not is_loopback(address.host)
+    return has_logins and not is_health_check(address, timed_out)
 
 
 def _timeout_changes(node: Node, seconds: int) -> Iterator[SettingChange]:

@@ -96,11 +96,7 @@ def template_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     if stateful_set is None:
         return
     pods = list(pods_of(cluster))
-    killed = [
-        (node, pod)
-        for node, pod in pods
-        if ran_out_of_memory(cluster, pod) and pod.memory_limit and pod.memory_limit == stateful_set.memory_limit
-    ]
+    killed = [(node, pod) for node, pod in pods if _exceeded_present_memory_limit(cluster, stateful_set, pod)]
     if killed:
         yield _memory_too_low(cluster, stateful_set, killed)
         return
@@ -110,6 +106,11 @@ def template_fails(cluster: Cluster) -> Iterator[Finding | Gap]:
     stuck = [(node, pod) for node, pod in pods if _stops_rollout(cluster, rollout, node, pod)]
     if stuck:
         yield _stuck_rollout(cluster, stateful_set, rollout, stuck)
+
+
+def _exceeded_present_memory_limit(cluster: Cluster, stateful_set: StatefulSet, pod: Pod) -> bool:
+    """Tell whether a pod ran out of memory under the same limit that the StatefulSet's template still has."""
+    return ran_out_of_memory(cluster, pod) and bool(pod.memory_limit) and pod.memory_limit == stateful_set.memory_limit
 
 
 def _memory_too_low(cluster: Cluster, stateful_set: StatefulSet, killed: list[tuple[Node, Pod]]) -> Finding:
@@ -281,22 +282,37 @@ def _outdated_pods_finding(
 def _failing_fields(cluster: Cluster, stateful_set: StatefulSet, node: Node, pod: Pod) -> tuple[str, ...]:
     """Return the fields of a pod that differ from the present template and can be the reason for its failure.
 
-    The kind of failure decides which fields can be the reason. Return none if the pod is up to date or does not
-    fail.
+    The kind of failure decides which fields can be the reason. The result is empty if the pod is up to date or does
+    not fail.
     """
     if not pod.is_outdated:
         return ()
-    # `outdated_fields` needs the StatefulSet's revisions. The memory limit and the readiness probe, the two usual
-    # corrections, are compared directly, so that they are found without these.
     if ran_out_of_memory(cluster, pod):
+        # the limits are compared directly, which works even if the StatefulSet's revisions could not be read
         return ("resources.limits.memory",) if pod.memory_limit != stateful_set.memory_limit else ()
     if fails_to_run(cluster, node, pod):
-        if fatal_line(node) is None:
-            return pod.outdated_fields
-        # the server has ended by itself, so limits and probes are not the reason
-        return tuple(field for field in pod.outdated_fields if field not in _FIELDS_OF_KUBELET)
-    if not fails_probe(cluster, node, pod):
-        return ()
+        return _fields_that_can_stop_container(node, pod)
+    if fails_probe(cluster, node, pod):
+        return _fields_that_can_fail_probe(stateful_set, pod)
+    return ()
+
+
+def _fields_that_can_stop_container(node: Node, pod: Pod) -> tuple[str, ...]:
+    """Return the outdated fields of a pod that can be the reason why its container does not run.
+
+    If the server has logged a fatal error, it has ended by itself. Limits and probes are then not the reason.
+    """
+    if fatal_line(node) is None:
+        return pod.outdated_fields
+    return tuple(field for field in pod.outdated_fields if field not in _FIELDS_OF_KUBELET)
+
+
+def _fields_that_can_fail_probe(stateful_set: StatefulSet, pod: Pod) -> tuple[str, ...]:
+    """Return the outdated fields of a pod that can be the reason why it is not ready.
+
+    The readiness probe is first compared directly with the template, because ``outdated_fields`` is known only if the
+    StatefulSet's revisions could be read.
+    """
     if pod.ready_probe is not None and pod.ready_probe not in stateful_set.ready_probes:
         return (pod.ready_probe.field or "readinessProbe",)
     return tuple(field for field in pod.outdated_fields if field in READINESS_FIELDS)
@@ -328,14 +344,16 @@ def pod_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     yield from unknown_stateful_sets(cluster)
     stateful_set = stateful_set_of(cluster)
-    missing_pods = [name for name in stateful_set.wanted_pods if name not in stateful_set.pods] if stateful_set else []
-    if stateful_set is None or not missing_pods:
+    if stateful_set is None:
+        return
+    missing_pods = _missing_pods(stateful_set)
+    if not missing_pods:
         return
     nodes = [node.name for node in cluster.nodes if pod_name_of(cluster, node) in missing_pods]
     title = f"StatefulSet {stateful_set.name} has not created {listing(missing_pods)}"
-    unready_pod = next(((node, pod) for node, pod in pods_of(cluster) if pod.is_ready is False), None)
-    if stateful_set.starts_in_order and unready_pod is not None:
-        node, pod = unready_pod
+    awaited_pod = _awaited_pod(cluster, stateful_set)
+    if awaited_pod is not None:
+        node, pod = awaited_pod
         nodes.append(node.name)
         detail = f"Its podManagementPolicy is OrderedReady, so it waits until pod {pod.name} is ready."
         remedy = Remedy(f"Find out why pod {pod.name} is not ready", (describe_container(pod),))
@@ -354,6 +372,19 @@ def pod_missing(cluster: Cluster) -> Iterator[Finding | Gap]:
     )
     # the symptoms of a missing node: quorum lost or at risk, node down, route errors, and a pod that is not ready
     yield replace(finding, explains=("QU001", "QU002", "QU004", "RT003", "LG004", "K8017"))
+
+
+def _missing_pods(stateful_set: StatefulSet) -> list[str]:
+    """Return the names of the pods that spec.replicas asks for, and that do not exist."""
+    return [name for name in stateful_set.wanted_pods if name not in stateful_set.pods]
+
+
+def _awaited_pod(cluster: Cluster, stateful_set: StatefulSet) -> tuple[Node, Pod] | None:
+    """Return the first pod that is not ready, with its node, if the StatefulSet creates its pods in order."""
+    if not stateful_set.starts_in_order:
+        return None
+    unready_pods = ((node, pod) for node, pod in pods_of(cluster) if pod.is_ready is False)
+    return next(unready_pods, None)
 
 
 @one_sample("the kubelet reports how long a pod has not been ready")

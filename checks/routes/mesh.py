@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Generator, Iterable
 from itertools import chain, combinations
 
 from symphony_doctor.api import (
@@ -63,13 +63,7 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server list` shows the same number of routes for every server.
     """
-    running = yield from require(cluster, lambda node: node.running)
-    server_names = yield from require(cluster, lambda node: node.server_name)
-    up = [
-        node
-        for node in cluster.nodes
-        if node.name in running and running[node.name].value.up and node.name in server_names
-    ]
+    up = yield from _running_nodes(cluster)
     for node in up:
         yield from gaps_in(node.name, node.routes)
     disconnected_pairs = list(_disconnected_pairs(up))
@@ -80,6 +74,17 @@ def route_mesh_partial(cluster: Cluster) -> Iterator[Finding | Gap]:
         disconnected_pairs = [pair for pair in disconnected_pairs if isolated not in pair]
     for node, other in disconnected_pairs:
         yield _missing_routes_finding(cluster, node, [other])
+
+
+def _running_nodes(cluster: Cluster) -> Generator[Gap, None, list[Node]]:
+    """Return the nodes whose server runs and has a known name. Yield a gap for each node where either is unknown."""
+    running = yield from require(cluster, lambda node: node.running)
+    server_names = yield from require(cluster, lambda node: node.server_name)
+    return [
+        node
+        for node in cluster.nodes
+        if node.name in running and running[node.name].value.up and node.name in server_names
+    ]
 
 
 def _disconnected_pairs(up: list[Node]) -> Iterator[tuple[Node, Node]]:
@@ -111,38 +116,55 @@ def _missing_routes_finding(cluster: Cluster, node: Node, others: list[Node]) ->
     Otherwise the remedy is to test the route ports. A restart of ``node`` follows, unless that could cost the
     quorum.
     """
-    other = others[0]
     is_isolated = len(others) > 1
-    failed_dials = _failed_dials(cluster, node, others)
-    # in reverse, so that the first failure with each cause provides the remedy
-    remedy_by_cause = dict(dial_failure(cluster, name, dial.peer, dial.error) for name, dial in reversed(failed_dials))
     if is_isolated:
         title = f"{node.name} has no route to any other node"
         detail = "Its server is up, but its streams do not replicate. Writes through it may fail."
+        subject = Subject("route", node.name)
+        nodes = [node.name]
+        # earlier releases reported each route by itself, and the mutes for those subjects still apply
+        former_subjects = tuple(_route_subject(node, peer) for peer in others)
     else:
-        title = f"{node.name} and {other.name} have no route to each other"
+        title = f"{node.name} and {others[0].name} have no route to each other"
         detail = "Both servers are up, but a stream that one of them leads cannot replicate to the other."
+        subject = _route_subject(node, others[0])
+        nodes = [node.name, others[0].name]
+        former_subjects = ()
+
+    failed_dials = _failed_dials(cluster, node, others)
+    # in reverse, so that the first failure with each cause provides the remedy
+    remedy_by_cause = dict(dial_failure(cluster, name, dial.peer, dial.error) for name, dial in reversed(failed_dials))
     if remedy_by_cause:
         title += f": {', '.join(remedy_by_cause)}"
     remedies = list(remedy_by_cause.values()) or [_probe_route_ports(cluster, node, others)]
     # if the other end may have lost all its peers, the quorum needs this node, so it must not restart
-    may_other_be_cut_off = not isinstance(other.routes, Seen) and not is_connected(cluster, other)
-    if is_isolated or not may_other_be_cut_off:
+    if is_isolated or not _may_be_cut_off(cluster, others[0]):
         remedies.append(restart((node.name,), condition="the network works and the route is still missing"))
+    return node_finding(
+        title=title,
+        detail=detail,
+        subject=subject,
+        nodes=tuple(nodes),
+        evidence=_missing_routes_evidence(node, others, failed_dials),
+        remedies=remedies,
+        former_subjects=former_subjects,
+    )
+
+
+def _may_be_cut_off(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node may have lost all its peers: its own routes are unknown, and no other route leads to it."""
+    return not isinstance(node.routes, Seen) and not is_connected(cluster, node)
+
+
+def _missing_routes_evidence(
+    node: Node, others: list[Node], failed_dials: Iterable[tuple[str, LogEvent]]
+) -> list[EvidenceEntry]:
+    """Return the log lines about failed attempts to connect, and then the routes that each of the nodes reports."""
     evidence = [EvidenceEntry(name, dial.where, "a connection", dial.text) for name, dial in failed_dials]
     evidence += _routes_of(node, others)
     for peer in others:
         evidence += _routes_of(peer, (node,))
-    return node_finding(
-        title=title,
-        detail=detail,
-        subject=Subject("route", node.name) if is_isolated else _route_subject(node, other),
-        nodes=(node.name,) if is_isolated else (node.name, other.name),
-        evidence=evidence,
-        remedies=remedies,
-        # earlier releases reported each route by itself, and the mutes for those subjects still apply
-        former_subjects=tuple(_route_subject(node, peer) for peer in others) if is_isolated else (),
-    )
+    return evidence
 
 
 def _probe_route_ports(cluster: Cluster, node: Node, others: list[Node]) -> Remedy:
@@ -165,22 +187,10 @@ def _failed_dials(cluster: Cluster, node: Node, others: list[Node]) -> list[tupl
 def _failed_dial(cluster: Cluster, node: Node, other: Node) -> LogEvent | None:
     """Return the last line in the log of ``node`` that says that it cannot reach the route port of ``other``.
 
-    The line can be old: until an attempt succeeds, a server logs only every 3600th. Return ``None`` if there is no such
+    The line can be old, because a server logs only every 3600th failed attempt. Return ``None`` if there is no such
     line, or if a later line about that peer or about another route error supersedes it.
     """
-    routes = items_of(node.configured_routes)
-    addresses = [route.address for route in routes if other.name in route.targets]
-    addresses_and_hosts = {*addresses, *map(host_of, addresses)}
-    port_suffixes = tuple(f":{address.rpartition(':')[2]}" for address in addresses)
-    identified_hosts = {host_of(route.address) for route in routes}
-    identified_hosts |= {connection.host for connection in connections_of(items_of(node.routes))}
-    are_all_up = all(member.is_up for member in cluster.nodes)
-
-    def is_address_of_other(address: str) -> bool:
-        # The log has the IP address that a route's host name resolved to. An unknown host with the right port is the
-        # other node, unless it can belong to a third node that is not up.
-        is_resolved_name = are_all_up and address.endswith(port_suffixes) and host_of(address) not in identified_hosts
-        return address in addresses_and_hosts or is_resolved_name
+    is_address_of_other = _route_address_test(cluster, node, other)
 
     def is_failed_dial_or_supersedes_one(event: LogEvent) -> bool:
         if event.about == UNREACHABLE:
@@ -192,6 +202,32 @@ def _failed_dial(cluster: Cluster, node: Node, other: Node) -> LogEvent | None:
     events = chain.from_iterable(log.events for log in items_of(node.log))
     last = max(filter(is_failed_dial_or_supersedes_one, events), key=lambda event: event.last_at or 0.0, default=None)
     return last if last and last.about == UNREACHABLE else None
+
+
+def _route_address_test(cluster: Cluster, node: Node, other: Node) -> Callable[[str], bool]:
+    """Return a function that tells whether an address in the log of ``node`` is the route port of ``other``.
+
+    A route can say ``node2:6222`` while the log has the resolved ``10.0.0.2:6222``. So an unknown host with the right
+    port also counts, but only if all nodes are up. Otherwise it could belong to a third node that is down.
+    """
+    addresses = [route.address for route in items_of(node.configured_routes) if other.name in route.targets]
+    addresses_and_hosts = {*addresses, *map(host_of, addresses)}
+    port_suffixes = tuple(f":{address.rpartition(':')[2]}" for address in addresses)
+    known_hosts = _hosts_of_routes(node)
+    are_all_up = all(member.is_up for member in cluster.nodes)
+
+    def is_address_of_other(address: str) -> bool:
+        if address in addresses_and_hosts:
+            return True
+        return are_all_up and address.endswith(port_suffixes) and host_of(address) not in known_hosts
+
+    return is_address_of_other
+
+
+def _hosts_of_routes(node: Node) -> set[str]:
+    """Return the hosts in a node's configured routes, and those at the other end of its open routes."""
+    configured = {host_of(route.address) for route in items_of(node.configured_routes)}
+    return configured | {connection.host for connection in connections_of(items_of(node.routes))}
 
 
 def _route_subject(node: Node, other: Node) -> Subject:

@@ -63,8 +63,7 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
     if not in_bootstrap:
         return
     detail = "Neither rbac.admin_group nor rbac.admin_subject is set."
-    bootstrap_flags = (config.value("rbac.bootstrap", bool) for config in in_bootstrap.values())
-    if any(flag and flag.value for flag in bootstrap_flags):
+    if any(map(_hides_bootstrap_warning, in_bootstrap.values())):
         detail += " rbac.bootstrap hides Symphony's own warning."
     change = "set rbac.admin_group to the OIDC group of your administrators"
     precondition = "Make sure that your own user is in that group"
@@ -79,6 +78,12 @@ def bootstrap_mode(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=_edit(cluster, in_bootstrap, change, SettingChange("rbac.admin_group"), precondition),
         decision="Decide which users are administrators",
     )
+
+
+def _hides_bootstrap_warning(config: SymphonyConfig) -> bool:
+    """Tell whether rbac.bootstrap is true, which turns off Symphony's warning banner."""
+    flag = config.value("rbac.bootstrap", bool)
+    return bool(flag and flag.value)
 
 
 def _has_no_administrator(config: SymphonyConfig) -> bool:
@@ -198,24 +203,35 @@ def _edit(cluster: Cluster, nodes: Iterable[str], change: str, setting: SettingC
 
 def _doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
     """Yield each OIDC setting of a file that is unsafe, empty or malformed; none if OIDC is turned off."""
-    oidc = config.oidc
-    if oidc.enabled is not None and not oidc.enabled.value:
+    if config.oidc.enabled is not None and not config.oidc.enabled.value:
         return
-    if oidc.tls_skip_verify is None:
-        # the setting was not read as a boolean, so any value that it has is malformed
-        if config.setting(_FLAG_NOT_BOOLEAN.key) and not _is_empty(config, _FLAG_NOT_BOOLEAN.key):
-            yield _FLAG_NOT_BOOLEAN
-    elif oidc.tls_skip_verify.value:
-        yield _NO_VERIFICATION
-    is_issuer_malformed = oidc.issuer is not None and oidc.issuer_url is None
-    if _is_empty(config, "oidc.issuer") or is_issuer_malformed:
-        yield _NO_ISSUER
-    elif oidc.issuer is not None and "://" in oidc.issuer.value:
-        yield _ISSUER_WITH_SCHEME
+    yield from _tls_verification_doubts(config)
+    yield from _issuer_doubts(config)
     if _is_empty(config, "oidc.clientid") and _is_empty(config, "oidc.apiclientid"):
         yield _NO_CLIENT
     if _is_empty(config, "oidc.uiclientid"):
         yield _NO_UI_CLIENT
+
+
+def _tls_verification_doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
+    """Yield a doubt if the flag that skips the verification of the provider's certificate is true or malformed."""
+    skips_verification = config.oidc.tls_skip_verify
+    if skips_verification is None:
+        # the setting was not read as a boolean, so any value that it has is malformed
+        if config.setting(_FLAG_NOT_BOOLEAN.key) and not _is_empty(config, _FLAG_NOT_BOOLEAN.key):
+            yield _FLAG_NOT_BOOLEAN
+    elif skips_verification.value:
+        yield _NO_VERIFICATION
+
+
+def _issuer_doubts(config: SymphonyConfig) -> Iterator[_Doubt]:
+    """Yield a doubt if oidc.issuer is empty, does not make a URL, or includes a scheme such as ``https://``."""
+    oidc = config.oidc
+    is_malformed = oidc.issuer is not None and oidc.issuer_url is None
+    if _is_empty(config, "oidc.issuer") or is_malformed:
+        yield _NO_ISSUER
+    elif oidc.issuer is not None and "://" in oidc.issuer.value:
+        yield _ISSUER_WITH_SCHEME
 
 
 def _entry(node: str, config: SymphonyConfig, doubt: _Doubt) -> EvidenceEntry:

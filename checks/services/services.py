@@ -87,15 +87,25 @@ def ui_unhealthy(cluster: Cluster) -> Iterator[Finding | Gap]:
             continue
         if seen.value.refused:
             yield _refused_finding(node, seen)
-            continue
-        # a redirect or a demand to log in comes from a proxy in front of the instance, and does not show its state
-        intercepted = [answer for answer in seen.value.answers if answer.status in _PROXY_STATUSES]
-        for answer in intercepted:
+        else:
+            yield from _check_endpoints(node, seen)
+
+
+def _check_endpoints(node: Node, seen: Seen[Ui]) -> Iterator[Finding | Gap]:
+    """Yield one finding for all endpoints of an instance that report a failure.
+
+    A redirect or a demand to log in comes from a proxy in front of the instance. It does not show the instance's
+    state, so it is a gap and not a failure.
+    """
+    failures = []
+    for answer in seen.value.answers:
+        if answer.status in _PROXY_STATUSES:
             why = f"{seen.value.address}{answer.path} returned {answer.status} instead of the state of the instance"
             yield Gap(node.name, Missing(State.UNREADABLE, why, seen.value.address))
-        failures = [answer for answer in seen.value.answers if not answer.ok and answer not in intercepted]
-        if failures:
-            yield _unhealthy_finding(node, seen, failures)
+        elif not answer.ok:
+            failures.append(answer)
+    if failures:
+        yield _unhealthy_finding(node, seen, failures)
 
 
 def _responds_to_ping(ui: Ui) -> bool:
@@ -130,8 +140,7 @@ def _unhealthy_finding(node: Node, seen: Seen[Ui], failures: list[UiAnswer]) -> 
         detail = "Users that the load balancer sends to this node may get an error."
         remedies = (inspection, restart((node.name,), condition="the log shows no other cause"))
     else:
-        # `words` describe the failure, or the state of the components according to the response
-        reported_reason = next((failure.words[0] for failure in failures if failure.words), "")
+        reported_reason = _first_reported_reason(failures)
         if "health" in by_endpoint:
             title = f"{node.name} is degraded: {reported_reason or _actual(by_endpoint['health'])}"
         else:
@@ -147,6 +156,12 @@ def _unhealthy_finding(node: Node, seen: Seen[Ui], failures: list[UiAnswer]) -> 
         ),
         remedies=remedies,
     )
+
+
+def _first_reported_reason(failures: list[UiAnswer]) -> str:
+    """Return the first text in the responses that describes the failure or a component's state; empty without one."""
+    reasons = (failure.words[0] for failure in failures if failure.words)
+    return next(reasons, "")
 
 
 def _actual(answer: UiAnswer) -> str:

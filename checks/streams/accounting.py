@@ -105,46 +105,54 @@ def messages_stuck(cluster: Cluster, *, unread_seconds: float = 600.0) -> Iterat
     readers_by_stream = _readers_by_stream(cluster)  # a reader is a consumer with its stream and its position
     earlier_readers = _readers_by_stream(earlier_sample(cluster))
     for key, readers in readers_by_stream.items():
-        stream = readers[0].stream
-        state = readers[0].state
         # the stream also counts the hidden consumers of mirrors, and consumers without a leader
-        are_all_consumers_known = not gaps and len(readers) >= state.consumers
+        are_all_consumers_known = not gaps and len(readers) >= readers[0].state.consumers
         stuck_count = 0  # the stored messages that are neither waiting nor in flight for any consumer
         if are_all_consumers_known:
             stuck_count = _count_stuck(readers, earlier_readers.get(key, ()), reported_at(cluster))
+        yield from _explain_undelivered(cluster, readers, stuck_count)
 
-        # with max_deliver 1, the server does not count what a consumer gives up, so only stuck messages show it
-        giving_up = [
-            reader for reader in readers if _count_given_up(reader) or (stuck_count and _may_hide_given_up(reader))
-        ]
-        if giving_up:
-            yield _given_up_finding(cluster, giving_up, stuck_count)
-        elif stuck_count and _may_leave_out_subject(readers):
-            yield _unselected_finding(cluster, stream, state, readers, stuck_count)
-        elif stuck_count:
-            # CO006 reports a consumer that is ahead of its stream, which is then the cause
-            is_any_ahead = any(reader.delivery.sequence > _stream_end(reader) for reader in readers)
-            if not is_any_ahead:
-                yield _passed_finding(cluster, readers, stuck_count)
+    # with gaps, a stream that seems to have no consumer may have one on a server that did not report
+    if not gaps:
+        yield from _check_unread_work_queues(cluster, unread_seconds)
 
-    if gaps:
-        return  # a stream that seems to have no consumer may have one on a server that did not report
+
+def _explain_undelivered(cluster: Cluster, readers: Sequence[Reader], stuck_count: int) -> Iterator[Finding]:
+    """Yield at most one finding that says why the consumers of a stream, ``readers``, leave messages undelivered.
+
+    ``stuck_count`` is the number of stored messages that are neither waiting nor in flight for any consumer.
+    """
+    giving_up = [reader for reader in readers if _gives_up_messages(reader, stuck_count)]
+    if giving_up:
+        yield _given_up_finding(cluster, giving_up, stuck_count)
+    elif not stuck_count:
+        return
+    elif _may_leave_out_subject(readers):
+        yield _unselected_finding(cluster, readers[0].stream, readers[0].state, readers, stuck_count)
+    elif any(reader.delivery.sequence > _stream_end(reader) for reader in readers):
+        return  # the cause is a consumer that is ahead of its stream, which CO006 reports
+    else:
+        yield _passed_finding(cluster, readers, stuck_count)
+
+
+def _gives_up_messages(reader: Reader, stuck_count: int) -> bool:
+    """Tell whether a consumer has stopped delivering messages because they reached max_deliver.
+
+    With max_deliver 1, the server does not count such messages. The only sign is then that the stream has stuck ones.
+    """
+    return bool(_count_given_up(reader) or (stuck_count and _may_hide_given_up(reader)))
+
+
+def _check_unread_work_queues(cluster: Cluster, unread_seconds: float) -> Iterator[Finding]:
+    """Report each work queue that has no consumer, and whose first message is older than ``unread_seconds``."""
     for stream, state in _streams_without_reader(cluster, "workqueue"):
-        has_old_message = state.messages and 0 < state.first_at < cluster.observed_at - unread_seconds
-        if has_old_message:
+        if state.messages and 0 < state.first_at < cluster.observed_at - unread_seconds:
             yield _unselected_finding(cluster, stream, state, (), state.messages)
 
 
 def _streams_without_reader(cluster: Cluster, policy: str) -> Iterator[tuple[Stream, StreamState]]:
     """Yield each stream with this retention policy that no consumer, mirror or source reads, with its state."""
-    candidates = []
-    for stream in cluster.streams:
-        # buckets, and the server's own streams for MQTT
-        if stream.name.startswith(("KV_", "OBJ_", "$")):
-            continue
-        state = retention.led_state(stream)
-        if state is not None and not state.consumers and retention.setting(stream.config, "retention") == policy:
-            candidates.append((stream, state))
+    candidates = list(_streams_whose_leader_has_no_consumer(cluster, policy))
     if not candidates:
         return
 
@@ -155,6 +163,16 @@ def _streams_without_reader(cluster: Cluster, policy: str) -> Iterator[tuple[Str
         origin_names.update((stream.config.mirror, *stream.config.sources))
     for stream, state in candidates:
         if (stream.account, stream.name) not in with_consumer and stream.name not in origin_names:
+            yield stream, state
+
+
+def _streams_whose_leader_has_no_consumer(cluster: Cluster, policy: str) -> Iterator[tuple[Stream, StreamState]]:
+    """Yield each stream with this retention policy whose leader reports no consumer, with the leader's state."""
+    for stream in cluster.streams:
+        if stream.name.startswith(("KV_", "OBJ_", "$")):
+            continue  # buckets, and the server's own streams for MQTT
+        state = retention.led_state(stream)
+        if state is not None and not state.consumers and retention.setting(stream.config, "retention") == policy:
             yield stream, state
 
 
@@ -187,31 +205,35 @@ def _may_hide_given_up(reader: Reader) -> bool:
 
 
 def _count_stuck(readers: Sequence[Reader], earlier_readers: Sequence[Reader], now: float) -> int:
-    """Return the least number of messages of a work queue or interest stream that no consumer has to deliver.
+    """Return how many messages of a work queue or interest stream, at least, no consumer is going to deliver.
 
-    ``readers`` are all consumers of the stream, and ``earlier_readers`` the same in the earlier sample. The number
-    is the surplus of stored messages over those that are waiting or unacknowledged. The stream and its consumers are
-    not read at the same instant, so a surplus proves something only while the stream is quiet. On a busy stream, the
-    proof is a first message that stays although every consumer is past it in both samples.
+    ``readers`` are all consumers of the stream, and ``earlier_readers`` are the same in the earlier sample. If the
+    stream stores 10 messages and its consumers have 7 waiting or unacknowledged, 3 are stuck. But the stream and its
+    consumers are not read at the same instant. So this surplus counts only if the stream is quiet, or if its first
+    message is evidently stuck.
     """
     state = readers[0].state
     if not state.messages or not retention.removes_acknowledged(state.config):
         return 0
     if retention.setting(state.config, "allow_msg_schedules"):
         return 0  # schedules stay in a stream by design
-    owed = sum(reader.consumer.waiting + reader.consumer.unacknowledged for reader in readers)
-    surplus = state.messages - owed
-    both_samples = (*readers, *earlier_readers)
+    to_deliver = sum(reader.consumer.waiting + reader.consumer.unacknowledged for reader in readers)
+    surplus = state.messages - to_deliver
+    if _have_all_passed((*readers, *earlier_readers), state.first_sequence):
+        return max(1, surplus)  # the first message is still stored, although no consumer needs it
+    return max(0, surplus) if _is_quiet(readers, earlier_readers, now) else 0
 
-    first = state.first_sequence
-    is_first_stuck = all(first <= reader.state.last_sequence and _is_past(reader, first) for reader in both_samples)
-    if is_first_stuck:
-        return max(1, surplus)
 
-    last_activity = max(state.last_at, *(reader.consumer.active_at for reader in readers))
-    contents = {(reader.state.messages, reader.state.last_sequence) for reader in both_samples}
-    is_quiet = now - last_activity > timing.REPLICATION and len(contents) == 1
-    return max(0, surplus) if is_quiet else 0
+def _have_all_passed(readers: Sequence[Reader], sequence: int) -> bool:
+    """Tell whether, for each of the ``readers``, the stream had reached a sequence and the consumer was past it."""
+    return all(sequence <= reader.state.last_sequence and _is_past(reader, sequence) for reader in readers)
+
+
+def _is_quiet(readers: Sequence[Reader], earlier_readers: Sequence[Reader], now: float) -> bool:
+    """Tell whether a stream has the same content in both samples, and neither it nor a consumer was active just now."""
+    last_activity = max(readers[0].state.last_at, *(reader.consumer.active_at for reader in readers))
+    contents = {(reader.state.messages, reader.state.last_sequence) for reader in (*readers, *earlier_readers)}
+    return now - last_activity > timing.REPLICATION and len(contents) == 1
 
 
 def _stream_end(reader: Reader) -> int:
@@ -445,11 +467,7 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
     yield from gaps
     # with gaps, a stream that seems to have no consumer may have one on a server that did not report
     if not gaps:
-        for stream, state in _streams_without_reader(cluster, "interest"):
-            is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
-            # a stream that republishes its messages passes them on without a consumer
-            if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
-                yield _discarding_finding(cluster, stream, state)
+        yield from _check_unread_interest_streams(cluster, recent_seconds)
 
     links = Links(cluster)
 
@@ -463,6 +481,15 @@ def messages_removed_unread(cluster: Cluster, *, recent_seconds: float = 60.0) -
         if loss is not None:
             mirrors = mirrors_by_origin().get(subject_of(reader.stream), ())
             yield _removed_finding(cluster, reader, loss, mirrors)
+
+
+def _check_unread_interest_streams(cluster: Cluster, recent_seconds: float) -> Iterator[Finding]:
+    """Report each interest stream that got a message within ``recent_seconds``, and kept none for lack of consumers."""
+    for stream, state in _streams_without_reader(cluster, "interest"):
+        is_written = state.last_sequence > 0 and cluster.observed_at - state.last_at < recent_seconds
+        # a stream that republishes its messages passes them on without a consumer
+        if is_written and not state.messages and not retention.setting(stream.config, "republish.dest"):
+            yield _discarding_finding(cluster, stream, state)
 
 
 class _LossByLimit(NamedTuple):
@@ -490,21 +517,35 @@ def _loss_by_limit(
     has_missed_sequences = removed > 0 or skipped > 0
     if not has_missed_sequences or not reader.consumer.is_durable:
         return None
-    setting = _removing_limit(state)  # such as "max_msgs"
+    setting = _responsible_limit(cluster, state)
     if setting is None:
         return None
-    if setting == "max_age" and not _has_reached_max_age(state, reported_at(cluster)):
-        return None  # something else has removed them
 
     if selects_all(reader.delivery.filters, links.subjects(reader.stream)):
         # with one sample, the skipped sequences include those before the consumer began
         is_overestimated = skipped > 0 and not earlier_by_consumer
         return _LossByLimit(setting, skipped, is_count_exact=not is_overestimated)
 
-    # A filter passes sequences by design. Assume that it selects the same share of removed and remaining messages.
-    # The expected loss is then removed * waiting / messages, which must reach a minimum.
-    is_loss_probable = removed * reader.consumer.waiting >= _MIN_PROBABLE_LOSS * max(1, state.messages)
-    return _LossByLimit(setting, skipped=0, is_count_exact=False) if is_loss_probable else None
+    if _has_filter_probably_lost(reader, removed):
+        return _LossByLimit(setting, skipped=0, is_count_exact=False)
+    return None
+
+
+def _responsible_limit(cluster: Cluster, state: StreamState) -> str | None:
+    """Return the limit that removes a stream's messages, such as ``max_msgs``; ``None`` if something else does."""
+    setting = _removing_limit(state)
+    if setting == "max_age" and not _has_reached_max_age(state, reported_at(cluster)):
+        return None
+    return setting
+
+
+def _has_filter_probably_lost(reader: Reader, removed: int) -> bool:
+    """Tell whether a consumer with a filter probably wanted some of the ``removed`` messages.
+
+    Their subjects are unknown, so assume that the filter selects the same share of them as of the remaining messages.
+    If 10 of 100 remaining messages wait for the consumer, it has lost about 5 of 50 removed ones.
+    """
+    return removed * reader.consumer.waiting >= _MIN_PROBABLE_LOSS * max(1, reader.state.messages)
 
 
 def _count_skipped(cluster: Cluster, reader: Reader, earlier: Delivery | None) -> int:

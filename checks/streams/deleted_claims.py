@@ -47,11 +47,7 @@ def claim_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get pvc` lists a bound claim for each pod.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    deleted_claims: dict[str, str] = {}
-    for name, seen in pods.items():
-        for mount in seen.value.mounts:
-            if mount.deleted_claim:
-                deleted_claims[name] = mount.deleted_claim
+    deleted_claims = _deleted_claims_by_node(pods)
 
     for node in cluster.nodes:
         if node.name not in deleted_claims or not isinstance(node.pod, Seen):
@@ -65,6 +61,16 @@ def claim_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
             evidence=EvidenceEntry(node.name, node.pod.where, "a bound claim", "Terminating"),
             remedies=_replace_volume(cluster, node, pod, is_only_deleted_claim=len(deleted_claims) == 1),
         )
+
+
+def _deleted_claims_by_node(pods: dict[str, Seen[Pod]]) -> dict[str, str]:
+    """Return the name of the deleted PersistentVolumeClaim of each node whose pod still mounts one."""
+    deleted_claims = {}
+    for name, seen in pods.items():
+        for mount in seen.value.mounts:
+            if mount.deleted_claim:
+                deleted_claims[name] = mount.deleted_claim
+    return deleted_claims
 
 
 def _replace_volume(cluster: Cluster, node: Node, pod: Pod, *, is_only_deleted_claim: bool) -> Remedy:

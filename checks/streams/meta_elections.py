@@ -60,11 +60,11 @@ def meta_leader_unstable(
     """
     logs = yield from require(cluster, lambda node: node.log)
     # a log event sums up a series of equal lines, here one for each election
-    elections_by_node: dict[str, LogEvent] = {}
-    for node, elections in recent_events(cluster, logs, LogKind.META_LEADER, recent_seconds):
-        has_lasted = elections.lasted is not None and elections.lasted >= lasts_seconds
-        if has_lasted and elections.count - _count_starts_during(cluster, elections) >= least_elections:
-            elections_by_node[node] = elections
+    elections_by_node = {
+        node: elections
+        for node, elections in recent_events(cluster, logs, LogKind.META_LEADER, recent_seconds)
+        if _is_unstable(cluster, elections, least_elections, lasts_seconds)
+    }
     if not elections_by_node:
         return
 
@@ -80,6 +80,13 @@ def meta_leader_unstable(
             (LIST_SERVERS, ReadLog(grep=("metadata leader",), node=first_node)),
         ),
     )
+
+
+def _is_unstable(cluster: Cluster, elections: LogEvent, least_elections: float, lasts_seconds: float) -> bool:
+    """Tell whether a series of elections is long and large enough. Each start of a server excuses one election."""
+    if elections.lasted is None or elections.lasted < lasts_seconds:
+        return False
+    return elections.count - _count_starts_during(cluster, elections) >= least_elections
 
 
 def _count_starts_during(cluster: Cluster, elections: LogEvent) -> int:

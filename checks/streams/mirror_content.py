@@ -17,8 +17,10 @@ from symphony_doctor.api import (
     Remedy,
     RequestEffect,
     Severity,
+    Stream,
     StreamConfig,
     StreamState,
+    UpstreamState,
     check,
     plural,
     size_words,
@@ -92,17 +94,11 @@ def mirror_differs(
         has_origin = stream.config.mirror is not None or stream.config.sources
         if state is None or not has_origin:
             continue
-        # a shortcut for most mirrors: if every stream with the origin's name matches, the right one need not be found
+        # Finding the right origin is not needed if the mirror is in sync with every stream that has the origin's name.
         possible_origins = possible_origins_by_name.get(stream.config.mirror or "")
         if possible_origins and all(_is_in_sync(state, origin) for origin in possible_origins):
             continue
-        for link in comparer.links.of(stream):
-            origin_state = retention.led_state(link.origin)
-            if origin_state is None:
-                continue  # only the report of its leader is up to date
-            finding = comparer.compare(link, state, origin_state)
-            if finding is not None:
-                yield finding
+        yield from comparer.compare_with_origins(stream, state)
 
 
 class _OriginComparer:
@@ -121,36 +117,58 @@ class _OriginComparer:
         self._behind_seconds = behind_seconds
         self._young_seconds = young_seconds
 
+    def compare_with_origins(self, stream: Stream, state: StreamState) -> Iterator[Finding]:
+        """Yield at most one finding for each origin that a stream mirrors or sources. ``state`` is the stream's own."""
+        for link in self.links.of(stream):
+            origin_state = retention.led_state(link.origin)
+            if origin_state is None:
+                continue  # only the report of the origin's leader is up to date, and there is none
+            finding = self.compare(link, state, origin_state)
+            if finding is not None:
+                yield finding
+
     def compare(self, link: Link, state: StreamState, origin: StreamState) -> Finding | None:
         """Return the finding on the first fault of a mirror or source against its origin, or ``None``.
 
         ``state`` is that of the copying stream, and ``origin`` that of the stream it copies. Both kinds can stall.
-        Only a mirror can also be ahead, keep removed messages, lack messages, or have other values. A mirror may
-        keep more by design (an archive), or less (a cache).
+        Only a mirror can also be ahead of its origin, or have other content.
         """
         if retention.removes_acknowledged(origin.config):
             return None  # the origin removes what was copied
-        if link.is_mirror and is_replaced(state, origin):
-            return None  # JS008 reports a replaced origin
-        if link.is_mirror and self._is_ahead(link, state, origin):
-            return self._ahead_finding(link, state, origin)
-        # with a start position or a narrowing filter, missing messages prove nothing
-        copies_everything = not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
+        if link.is_mirror:
+            if is_replaced(state, origin):
+                return None  # JS008 reports an origin that was deleted and created again
+            if self._is_ahead(link, state, origin):
+                return self._ahead_finding(link, state, origin)
+        copies_everything = self._copies_everything(link)
         if copies_everything and self._is_stalled(link, state, origin):
             return self._with_size_limit(link, self._stalled_finding(link, state, origin))
         if not link.is_mirror or retention.removes_acknowledged(state.config):
             return None  # its content need not match that of the origin
+        return self._compare_content(link, state, origin, copies_everything=copies_everything)
 
-        only_in_mirror = self._count_surplus(state, origin)
-        if only_in_mirror > 0 and not _is_archive(state, origin):
-            return self._keeps_removed_finding(link, state, origin, only_in_mirror)
-        only_in_origin = self._count_surplus(origin, state) if copies_everything else 0
-        if only_in_origin > 0 and not _is_cache(state.config, origin.config):
-            return self._with_size_limit(link, self._lacks_messages_finding(link, state, origin, only_in_origin))
+    def _copies_everything(self, link: Link) -> bool:
+        """Tell whether a mirror or source has neither a start position nor a filter that leaves out messages."""
+        return not link.has_start and selects_all(link.filters, self.links.subjects(link.origin))
+
+    def _compare_content(
+        self, link: Link, mirror: StreamState, origin: StreamState, *, copies_everything: bool
+    ) -> Finding | None:
+        """Return the finding that a mirror keeps removed messages, lacks messages, or has other values; or ``None``.
+
+        A mirror may keep more by design (an archive), or less (a cache). Missing messages are a fault only if the
+        mirror ``copies_everything``, and has no start position or filter.
+        """
+        only_in_mirror = self._count_surplus(mirror, origin)
+        if only_in_mirror > 0 and not _is_archive(mirror, origin):
+            return self._keeps_removed_finding(link, mirror, origin, only_in_mirror)
+        only_in_origin = self._count_surplus(origin, mirror) if copies_everything else 0
+        if only_in_origin > 0 and not _is_cache(mirror.config, origin.config):
+            return self._with_size_limit(link, self._lacks_messages_finding(link, mirror, origin, only_in_origin))
         # only a user's mirror of a system bucket must have exactly the same messages
-        if self._has_other_values(state, origin) and self._is_view_with_equal_counts(link, state, origin):
+        if self._has_other_values(mirror, origin) and self._is_view_with_equal_counts(link, mirror, origin):
             detail = "Their bytes or times differ at equal sequences, as after a restore. Readers may get old keys."
-            return self._finding(link, state, origin, f"has other values than its origin {link.origin.name}", detail)
+            return self._finding(link, mirror, origin, f"has other values than its origin {link.origin.name}", detail)
         return None
 
     def _is_view_with_equal_counts(self, link: Link, state: StreamState, origin: StreamState) -> bool:
@@ -221,24 +239,25 @@ class _OriginComparer:
 
         ``state`` is that of the copying stream, and ``origin`` that of the stream it copies.
         """
-        upstream = next((upstream for upstream in state.upstreams if upstream.name == link.origin.name), None)
-        # `active` is the seconds since the last contact with the origin, and negative if there was none
-        if upstream is None or upstream.error or not 0 <= upstream.active <= timing.SOURCE_CONTACT:
+        upstream = _connected_upstream(state, link.origin.name)
+        if upstream is None:
             return False  # JS008 reports a lost connection
         if not origin.messages:
             return False
         is_origin_active = self._now - origin.last_at < self._behind_seconds
         if not self._has_messages_to_copy(link, state, origin, upstream.lag, is_origin_active=is_origin_active):
             return False
-
-        # the harmless reasons for being behind
         may_be_in_transit = is_origin_active and origin.last_at - state.last_at <= 3 * self._behind_seconds
+        return not may_be_in_transit and not self._has_reason_to_be_behind(state, origin)
+
+    def _has_reason_to_be_behind(self, state: StreamState, origin: StreamState) -> bool:
+        """Tell whether a stream that is behind its origin is catching up, is full, or may still be connecting."""
         earlier = self._earlier_states.get((state.account, state.config.name), state)
-        makes_progress = earlier.last_sequence != state.last_sequence
-        is_full = retention.refuses_when_full(state.config) and retention.reached_limit(state)
-        if may_be_in_transit or makes_progress or is_full:
-            return False
-        return not self._is_young(state) and not self._is_young(origin)
+        if earlier.last_sequence != state.last_sequence:
+            return True  # it has stored messages since the earlier sample
+        if retention.refuses_when_full(state.config) and retention.reached_limit(state):
+            return True
+        return self._is_young(state) or self._is_young(origin)
 
     def _has_messages_to_copy(
         self, link: Link, state: StreamState, origin: StreamState, reported_lag: int, *, is_origin_active: bool
@@ -363,12 +382,8 @@ class _OriginComparer:
         """
         if not link.is_mirror and _is_idle_since_origin_was_recreated(state, origin):
             return self._recreated_source_finding(link, state, origin)
-        origin_name = link.origin.name
-        if link.is_mirror:
-            behind = origin.last_sequence - state.last_sequence
-        else:
-            behind = max(upstream.lag for upstream in state.upstreams if upstream.name == origin_name)
-        fault = f"does not follow {origin_name}"
+        behind = _count_behind(link, state, origin)
+        fault = f"does not follow {link.origin.name}"
         if behind:
             fault += f": behind by {plural(behind, 'message')}"
         detail = "It is connected and reports no error, but stores nothing new."
@@ -395,6 +410,22 @@ class _OriginComparer:
         return replace(self._finding(link, state, origin, fault, detail), remedies=(remedy,))
 
 
+def _connected_upstream(state: StreamState, origin_name: str) -> UpstreamState | None:
+    """Return what a stream reports about one origin; ``None`` if it has an error or no recent contact with it."""
+    upstream = next((upstream for upstream in state.upstreams if upstream.name == origin_name), None)
+    if upstream is None or upstream.error:
+        return None
+    seconds_since_contact = upstream.active  # negative if there never was any
+    return upstream if 0 <= seconds_since_contact <= timing.SOURCE_CONTACT else None
+
+
+def _count_behind(link: Link, state: StreamState, origin: StreamState) -> int:
+    """Return by how many messages a stream is behind its origin. Only a mirror shares the origin's sequences."""
+    if link.is_mirror:
+        return origin.last_sequence - state.last_sequence
+    return max(upstream.lag for upstream in state.upstreams if upstream.name == link.origin.name)
+
+
 def _has_lower_size_limit(link: Link) -> bool:
     return retention.limit(link.stream.config, "max_msg_size") < retention.limit(link.origin.config, "max_msg_size")
 
@@ -413,19 +444,31 @@ def _differs_by_size_or_time(mirror: StreamState, origin: StreamState) -> bool:
     """Tell whether bytes or times prove that a mirror has other messages than its origin, despite equal counts."""
     if not (mirror.messages and mirror.first_at and origin.first_at):
         return False  # there is nothing to compare
-    # a later last time proves nothing, because a mirror gives a sequence that it skips the present time
-    if mirror.first_at != origin.first_at or 0 < mirror.last_at < origin.last_at:
-        return True
+    return _differs_by_time(mirror, origin) or _differs_by_size(mirror, origin)
+
+
+def _differs_by_time(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether a mirror's first message has another time than the origin's, or its last message an earlier one.
+
+    A later last time proves nothing: when a mirror skips a sequence, it records the present time for it.
+    """
+    return mirror.first_at != origin.first_at or 0 < mirror.last_at < origin.last_at
+
+
+def _differs_by_size(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether the sizes of a mirror and its origin differ in a way that the same messages cannot explain.
+
+    With the same messages, the mirror is never larger, but it can be smaller for three reasons. A message counts more
+    bytes on disk than in memory. A message with headers has a further overhead on disk. And a mirror drops the
+    headers that guard a write.
+    """
     if not origin.config.is_file:
         return False  # sizes are compared only with an origin on disk
-    # a message counts more bytes on disk than in memory
     disk_overhead = 0 if mirror.config.is_file else _DISK_OVERHEAD_BYTES * mirror.messages
     missing_bytes = origin.stored_bytes - mirror.stored_bytes - disk_overhead
-    # Two things can make the mirror smaller still: it drops the headers that guard a write, and a message with headers
-    # has a further overhead on disk. Any other difference, or a larger mirror, shows other messages.
-    may_be_dropped_header = missing_bytes >= _SHORTEST_GUARD_HEADER_BYTES
     may_be_header_overhead = missing_bytes >= 0 and missing_bytes % _HEADER_OVERHEAD_BYTES == 0
-    return not may_be_dropped_header and not may_be_header_overhead
+    may_be_dropped_header = missing_bytes >= _SHORTEST_GUARD_HEADER_BYTES
+    return not may_be_header_overhead and not may_be_dropped_header
 
 
 def _is_idle_since_origin_was_recreated(state: StreamState, origin: StreamState) -> bool:
@@ -457,25 +500,36 @@ def _removing_limits(config: StreamConfig) -> dict[str, float]:
 def _is_archive(mirror: StreamState, origin: StreamState) -> bool:
     """Tell whether it is harmless that a mirror has messages which its origin, the mirrored stream, has removed.
 
-    It is if the mirror is configured to keep messages longer, or if readers never see the additional ones. It is not
-    if readers of a bucket would get expired keys from the mirror.
+    That is harmless if the mirror is configured to keep messages longer, or if readers never see the additional
+    messages. It does harm if readers of a bucket would get expired keys from the mirror.
     """
     if retention.setting(origin.config, "subject_delete_marker_ttl"):
         return True  # a marker replaces each removed key, and stays in the mirror
-    mirror_limits = _removing_limits(mirror.config)
-    higher_in_mirror = {key for key, limit in _removing_limits(origin.config).items() if mirror_limits[key] > limit}
-    is_bucket = origin.config.name.startswith(_BUCKETS)
-    if is_bucket and "max_age" in higher_in_mirror:
-        return False  # readers of the bucket would get expired keys
-    if higher_in_mirror:
+    if higher_limits := _limits_higher_in_mirror(mirror.config, origin.config):
+        serves_expired_keys = origin.config.name.startswith(_BUCKETS) and "max_age" in higher_limits
+        return not serves_expired_keys
+    if _may_expire_later_in_mirror(mirror.config, origin.config):
         return True
-    if retention.setting(origin.config, "allow_msg_ttl"):
-        keeps_expired_keys = is_bucket and not retention.setting(mirror.config, "allow_msg_ttl")
-        if not keeps_expired_keys:
-            return True  # the TTL of a single message passes at different moments in the two streams
     # an object store splits an object into messages, and nobody reads those of a deleted object
     is_object_store = origin.config.name.startswith("OBJ_")
     return is_object_store and bool(origin.messages)
+
+
+def _limits_higher_in_mirror(mirror: StreamConfig, origin: StreamConfig) -> set[str]:
+    """Return the names of the limits, such as ``max_age``, that let a mirror keep more than its origin."""
+    mirror_limits = _removing_limits(mirror)
+    return {key for key, limit in _removing_limits(origin).items() if mirror_limits[key] > limit}
+
+
+def _may_expire_later_in_mirror(mirror: StreamConfig, origin: StreamConfig) -> bool:
+    """Tell whether TTLs of single messages, which pass at different moments in two streams, excuse a mirror's surplus.
+
+    They do not excuse the mirror of a bucket that ignores TTLs, because it would keep expired keys for good.
+    """
+    if not retention.setting(origin, "allow_msg_ttl"):
+        return False
+    keeps_expired_keys = origin.name.startswith(_BUCKETS) and not retention.setting(mirror, "allow_msg_ttl")
+    return not keeps_expired_keys
 
 
 def _is_cache(mirror: StreamConfig, origin: StreamConfig) -> bool:

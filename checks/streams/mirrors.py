@@ -14,10 +14,12 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Node,
     Remedy,
     RequestEffect,
     Risk,
     Seen,
+    Server,
     Severity,
     Stream,
     StreamKey,
@@ -85,11 +87,10 @@ def mirror_unhealthy(
     yield from gaps_of(cluster, Kind.JETSTREAM)
     servers = yield from require(cluster, lambda node: node.server)
     nodes_by_server = by_server_name(cluster)
-    earlier_states = states_before(cluster)
+    finder = _FaultFinder(cluster, servers, most_lag, most_silent_seconds, young_seconds)
     accounts_by_stream = _accounts_by_stream_name(cluster)
     links = Links(cluster)
     newest_creation = _newest_creation_by_name(links)
-    has_new_route = _age_of_newest_route(cluster) < young_seconds
 
     for stream in cluster.streams:
         state = stream.state
@@ -97,29 +98,66 @@ def mirror_unhealthy(
         if state is None or not stream.by_leader or state.leader not in nodes_by_server:
             continue
         leader = nodes_by_server[state.leader]
-
-        # each new leader connects to the origin again, which takes some time
-        server_started_at = servers[leader.name].value.started_at if leader.name in servers else 0.0
-        connecting_since = max(state.created_at, state.led_since, server_started_at)
-        may_be_connecting = read_at(cluster, leader.jetstream) - connecting_since < young_seconds or has_new_route
-        earlier_state = earlier_states.get((stream.account, stream.name))
-        faults: dict[str, _Fault] = {}
-        for upstream in state.upstreams:  # the leader's report on each origin: the mirrored stream, or a source
-            fault = _connection_fault(upstream, most_silent_seconds, may_be_connecting=may_be_connecting)
-            if fault is None and upstream.lag > most_lag and not may_be_connecting:
-                fault = _lag_fault(upstream, upstream_before(earlier_state, upstream), seconds_between(cluster))
-            if fault is not None:
-                faults[upstream.name] = fault
-
         # a message that is older than the origin is from a former stream of that name
         may_predate_origin = 0 < state.first_at < newest_creation.get(stream.config.mirror or "", 0.0)
         replaced_origin = _replaced_origin(links, stream, state) if may_predate_origin else None
         if replaced_origin is not None:
             yield _replaced_origin_finding(cluster, stream, leader.name, replaced_origin)
-        elif faults:
-            has_lag = any(fault.is_lag for fault in faults.values())  # a lag shows that its origin is connected
-            are_origins_gone = not has_lag and _are_origins_gone(stream, faults, accounts_by_stream)
+        elif faults := finder.faults_by_origin(stream, state, leader):
+            are_origins_gone = _are_faulty_origins_gone(stream, faults, accounts_by_stream)
             yield _out_of_sync_finding(cluster, links, stream, leader.name, faults, are_origins_gone=are_origins_gone)
+
+
+class _FaultFinder:
+    """The judge of what a stream's leader reports about each origin: the mirrored stream, or a source."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        servers: Mapping[str, Seen[Server]],
+        max_lag: int,
+        max_idle_seconds: float,
+        young_seconds: float,
+    ) -> None:
+        self._cluster = cluster
+        self._servers = servers
+        self._max_lag = max_lag
+        self._max_idle_seconds = max_idle_seconds
+        self._young_seconds = young_seconds
+        self._earlier_states = states_before(cluster)
+        self._has_new_route = _age_of_newest_route(cluster) < young_seconds
+
+    def faults_by_origin(self, stream: Stream, state: StreamState, leader: Node) -> dict[str, _Fault]:
+        """Return, by the origin's name, each connection of a stream that has failed or has too much lag."""
+        if not state.upstreams:
+            return {}
+        may_be_connecting = self._may_be_connecting(state, leader)
+        earlier_state = self._earlier_states.get((stream.account, stream.name))
+        faults = {}
+        for upstream in state.upstreams:
+            fault = _connection_fault(upstream, self._max_idle_seconds, may_be_connecting=may_be_connecting)
+            if fault is None and upstream.lag > self._max_lag and not may_be_connecting:
+                fault = _lag_fault(upstream, upstream_before(earlier_state, upstream), seconds_between(self._cluster))
+            if fault is not None:
+                faults[upstream.name] = fault
+        return faults
+
+    def _may_be_connecting(self, state: StreamState, leader: Node) -> bool:
+        """Tell whether a stream, its leadership, its leader's server or a route is too new to expect a connection.
+
+        Each new leader connects to the origin again, which takes some time.
+        """
+        server_started_at = self._servers[leader.name].value.started_at if leader.name in self._servers else 0.0
+        connecting_since = max(state.created_at, state.led_since, server_started_at)
+        return read_at(self._cluster, leader.jetstream) - connecting_since < self._young_seconds or self._has_new_route
+
+
+def _are_faulty_origins_gone(
+    stream: Stream, faults: dict[str, _Fault], accounts_by_stream: Mapping[str, frozenset[str]] | None
+) -> bool:
+    """Tell whether none of the origins in ``faults`` exists. An origin that causes lag is connected, so it exists."""
+    has_lag = any(fault.is_lag for fault in faults.values())
+    return not has_lag and _are_origins_gone(stream, faults, accounts_by_stream)
 
 
 def _newest_creation_by_name(links: Links) -> dict[str, float]:
@@ -301,12 +339,12 @@ def _backlog_sentence(link: Link | None) -> str:
 def _out_of_sync_finding(
     cluster: Cluster, links: Links, stream: Stream, node: str, faults: dict[str, _Fault], *, are_origins_gone: bool
 ) -> Finding:
-    """Return the finding on a stream, led by ``node``, that fails to copy the streams it mirrors or sources.
+    """Return the finding on a stream, led by ``node``, that fails to copy its origins (what it mirrors or sources).
 
-    These are its origins, and ``faults`` are by their name. The title and the remedies are about the first faulty
-    origin. The finding is info if the stream is catching up. With ``are_origins_gone``, the faulty origins do not
-    exist. A mirror then gets a special finding, and for other streams no other finding can be the cause
-    (``is_independent``).
+    ``faults`` are by the name of the origin. The title and the remedies are about the first faulty origin. The
+    finding is info if the stream is catching up. ``are_origins_gone`` means that the faulty origins do not exist. A
+    mirror then gets a special finding. For a stream with sources, the finding is marked as independent, because no
+    other fault can have caused it.
     """
     origin_name = next(iter(faults))
     is_mirror = stream.config.mirror is not None
@@ -314,15 +352,13 @@ def _out_of_sync_finding(
         return _missing_origin_finding(cluster, stream, node, origin_name)
 
     first_fault = faults[origin_name]
-    link = next((link for link in links.of(stream) if link.origin.name == origin_name), None)
+    link = _link_to(links, stream, origin_name)
     account = account_words(cluster, stream.account)
     detail = "Clients may read outdated data from it, or none."
     remedies = []
     if not first_fault.is_lag:  # the connection to the origin has failed, and is not just slow
         detail += _backlog_sentence(link)
-        # a new leader connects again, which needs a working origin and another replica to elect
-        has_working_origin = link is not None and link.origin.by_leader
-        if has_working_origin and stream.config.num_replicas > 1:
+        if _can_new_leader_reconnect(stream, link):
             remedies.append(reconnect(cluster, stream))
     inspect_both = Remedy(
         f"Check the stream and its origin, with credentials of account {account} and of the origin's account",
@@ -341,3 +377,13 @@ def _out_of_sync_finding(
         severity=Severity.INFO if all(fault.catching_up for fault in faults.values()) else None,
         is_independent=are_origins_gone,
     )
+
+
+def _link_to(links: Links, stream: Stream, origin_name: str) -> Link | None:
+    """Return the link from a stream to the origin of that name; ``None`` if the origin was not found."""
+    return next((link for link in links.of(stream) if link.origin.name == origin_name), None)
+
+
+def _can_new_leader_reconnect(stream: Stream, link: Link | None) -> bool:
+    """Tell whether an election can restore a link. That needs an origin with a leader, and another replica to elect."""
+    return link is not None and link.origin.by_leader and stream.config.num_replicas > 1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain
 
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from symphony_doctor.api import (
     Risk,
     Seen,
     Severity,
+    Stream,
     Vote,
     check,
 )
@@ -120,7 +121,7 @@ def _divergences_on_disk(cluster: Cluster) -> Iterator[Vote]:
     This compares only the last message in each store. It is the fallback for a cluster whose nodes are all up, and
     whose servers do not report their replicas. Interest and work queue streams are not compared.
     """
-    if any(isinstance(node.jetstream, Seen) or not node.is_up for node in cluster.nodes):
+    if not _are_stores_only_evidence(cluster):
         return
     # a replica that is catching up stamps the gaps of a stream with the present time, so recent times prove nothing
     first_read_at = min((read_at(cluster, node.stream_directories) for node in cluster.nodes), default=0)
@@ -132,13 +133,25 @@ def _divergences_on_disk(cluster: Cluster) -> Iterator[Vote]:
             continue
         if len(replicas) != stream.config.num_replicas:
             continue  # a replica was not read, or a directory is surplus
-        for suspect in replicas.values():
-            others = tuple(replica for replica in replicas.values() if replica is not suspect)
-            last_messages = {(replica.last, replica.last_at) for replica in others}
-            do_others_agree = len(others) > 1 and len(last_messages) == 1
-            if do_others_agree and _have_diverged(suspect, others[0], settled_before):
-                # the stores show neither the leader nor which history is right, so a person must confirm the choice
-                yield Vote(stream, kept=others, odd=(suspect,), leader="", is_contested=True)
+        yield from _single_diverged_replica(stream, replicas.values(), settled_before)
+
+
+def _are_stores_only_evidence(cluster: Cluster) -> bool:
+    """Tell whether all nodes are up, while none of their servers has reported its replicas."""
+    return all(not isinstance(node.jetstream, Seen) and node.is_up for node in cluster.nodes)
+
+
+def _single_diverged_replica(stream: Stream, replicas: Collection[Copy], settled_before: float) -> Iterator[Vote]:
+    """Yield a divergence if one replica has another history than two or more others that end with the same message.
+
+    The stores show neither the leader nor which history is right. So the result is contested: a person must confirm it.
+    """
+    for suspect in replicas:
+        others = tuple(replica for replica in replicas if replica is not suspect)
+        last_messages = {(replica.last, replica.last_at) for replica in others}
+        do_others_agree = len(others) > 1 and len(last_messages) == 1
+        if do_others_agree and _have_diverged(suspect, others[0], settled_before):
+            yield Vote(stream, kept=others, odd=(suspect,), leader="", is_contested=True)
 
 
 def _have_diverged(first: Copy, second: Copy, settled_before: float) -> bool:
@@ -157,17 +170,7 @@ def _finding(node: Node, divergences: list[Vote], where: str, remedies: tuple[Re
     count = len(divergences)
     names = dict.fromkeys(divergence.stream.name for divergence in divergences)
     streams = f"{verb(count, 'Stream', 'Streams')} {listing(names)}"
-    intact_replicas = chain.from_iterable(divergence.kept for divergence in divergences)
-    intact_nodes = sorted(_nodes_of(intact_replicas))
-
-    # the nodes that have the replicas to keep, and how the title refers to them
-    if all(divergence.is_leader_kept for divergence in divergences):
-        needed_nodes = list(dict.fromkeys(divergence.leader for divergence in divergences))
-        other_side = "the leader"
-    else:
-        needed_nodes = intact_nodes
-        is_majority_intact = all(len(divergence.kept) > len(divergence.odd) for divergence in divergences)
-        other_side = "most other nodes" if is_majority_intact else listing(intact_nodes)
+    needed_nodes, other_side = _intact_side(divergences)
 
     contested = dict.fromkeys(divergence.stream.name for divergence in divergences if divergence.is_contested)
     if contested:
@@ -184,6 +187,20 @@ def _finding(node: Node, divergences: list[Vote], where: str, remedies: tuple[Re
         remedies=remedies,
         decision=decision,
     )
+
+
+def _intact_side(divergences: list[Vote]) -> tuple[list[str], str]:
+    """Return the nodes that must not restart because they have the intact replicas, and how a title refers to them.
+
+    If the leader of each stream has an intact replica, only the leaders are named.
+    """
+    if all(divergence.is_leader_kept for divergence in divergences):
+        leaders = dict.fromkeys(divergence.leader for divergence in divergences)
+        return list(leaders), "the leader"
+    intact_replicas = chain.from_iterable(divergence.kept for divergence in divergences)
+    intact_nodes = sorted(_nodes_of(intact_replicas))
+    is_majority_intact = all(len(divergence.kept) > len(divergence.odd) for divergence in divergences)
+    return intact_nodes, "most other nodes" if is_majority_intact else listing(intact_nodes)
 
 
 def _evidence(node: Node, divergences: list[Vote], where: str) -> Iterator[EvidenceEntry]:

@@ -27,6 +27,7 @@ from symphony_doctor.api import (
     State,
     StoredCopies,
     StoredCopy,
+    Stream,
     StreamKey,
     Vote,
     check,
@@ -84,27 +85,39 @@ def message_block_damaged(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `symphony-doctor verify STREAM` shows no JS025.
     """
     stores, store_gaps = known(cluster, lambda node: node.stored_copies)
-    replicas = chain.from_iterable(store.value.copies for store in stores.values())
-    verified = [replica for replica in replicas if replica.unverified is None]
-    # true for `verify`; a routine `run` reads only a few small streams
-    is_requested = any(store.value.is_requested for store in stores.values())
-    if verified and is_requested:
-        # a checksum needs no other node, so stores that were left out on purpose are not gaps here; JS026 lists them
-        gaps = (*store_gaps, *_unverified_gaps(stores))
-        yield from (gap for gap in gaps if gap.missing.state is not State.NOT_ASKED)
-    else:
-        yield from (*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores))
-
-    # a stream that the user has named must not pass without being verified
-    requested_names = set(chain.from_iterable(store.value.names for store in stores.values()))
-    verified_names = set(chain.from_iterable(replica.names for replica in verified))
-    for name in sorted(requested_names - verified_names):
-        yield Gap(None, Missing.of(Reason.INVALID, detail=f"no copy of a stream {name} was verified"))
-
+    yield from _checksum_gaps(stores, store_gaps)
+    yield from _gaps_for_named_streams(stores)
     for node in cluster.nodes:
         damaged = [replica for replica in _replicas_on(node) if replica.damage]
         if damaged:
             yield _finding(cluster, node, damaged, f"{verb(len(damaged), 'is', 'are')} damaged on {node.name}")
+
+
+def _verified_replicas(stores: Mapping[str, Seen[StoredCopies]]) -> list[StoredCopy]:
+    """Return the replicas in all stores whose messages the doctor has verified."""
+    replicas = chain.from_iterable(store.value.copies for store in stores.values())
+    return [replica for replica in replicas if replica.unverified is None]
+
+
+def _checksum_gaps(stores: Mapping[str, Seen[StoredCopies]], store_gaps: tuple[Gap, ...]) -> list[Gap]:
+    """Return the gaps for the stores and replicas whose checksums were not verified.
+
+    A checksum needs no other node. So if the command `verify` has verified some replica, the stores that the user left
+    out on purpose are not gaps. The comparison of replicas (JS026) still lists them.
+    """
+    is_verify_command = any(store.value.is_requested for store in stores.values())
+    if is_verify_command and _verified_replicas(stores):
+        gaps = (*store_gaps, *_unverified_gaps(stores))
+        return [gap for gap in gaps if gap.missing.state is not State.NOT_ASKED]
+    return [*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores)]
+
+
+def _gaps_for_named_streams(stores: Mapping[str, Seen[StoredCopies]]) -> Iterator[Gap]:
+    """Yield a gap for each stream that the user has named and that was not verified, so that it does not pass."""
+    requested_names = set(chain.from_iterable(store.value.names for store in stores.values()))
+    verified_names = set(chain.from_iterable(replica.names for replica in _verified_replicas(stores)))
+    for name in sorted(requested_names - verified_names):
+        yield Gap(None, Missing.of(Reason.INVALID, detail=f"no copy of a stream {name} was verified"))
 
 
 @one_sample("the source reads suspect blocks twice")
@@ -138,14 +151,18 @@ def replica_content_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
     stores, store_gaps = known(cluster, lambda node: node.stored_copies)
     yield from (*_merge_unrequested_gaps(store_gaps), *_unverified_gaps(stores))
     for node in cluster.nodes:
-        # JS025 reports the replicas with damaged blocks
-        differing = [replica for replica in _replicas_on(node) if replica.is_faulty and not replica.damage]
+        differing = _undamaged_but_different_replicas(node)
         if differing and not stores[node.name].value.is_requested:  # a routine `run`, and not `verify`
-            # other checks judge the replicas whose numbers differ, and know which node ran alone
+            # if the servers report different numbers, other checks judge the stream, and know which node ran alone
             differing = [replica for replica in differing if _do_servers_report_same_numbers(cluster, replica)]
         if differing:
             fault = f"{verb(len(differing), 'has', 'have')} other content on {node.name} than on other nodes"
             yield _finding(cluster, node, differing, fault)
+
+
+def _undamaged_but_different_replicas(node: Node) -> list[StoredCopy]:
+    """Return the faulty replicas of a node, except those with damaged blocks, which JS025 reports."""
+    return [replica for replica in _replicas_on(node) if replica.is_faulty and not replica.damage]
 
 
 def _replicas_on(node: Node) -> tuple[StoredCopy, ...]:
@@ -188,23 +205,27 @@ def _do_servers_report_same_numbers(cluster: Cluster, replica: StoredCopy) -> bo
     has_report_for_each_directory = stream.directories <= stream.listed_by
     if not has_report_for_each_directory:
         return False
+    return len(_reported_numbers(cluster, replica)) == 1
+
+
+def _reported_numbers(cluster: Cluster, replica: StoredCopy) -> set[tuple[int, int] | None]:
+    """Return each distinct pair of message count and last sequence that servers report for the stream of a replica.
+
+    ``None`` stands for a server that lists the stream without its state.
+    """
     numbers: set[tuple[int, int] | None] = set()
     for node in cluster.nodes:
         for report in items_of(node.streams):
             if report.account == replica.account and report.config.name == replica.stream:
                 state = report.state
                 numbers.add((state.messages, state.last_sequence) if state else None)
-    return len(numbers) == 1
+    return numbers
 
 
 def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], fault: str) -> Finding:
     """Return one finding on all faulty replicas of a node. ``fault`` completes the title after the stream names."""
     names = dict.fromkeys(replica.stream for replica in faulty)
-    detail = "A read may fail or return other data when this node serves it."
-    with_affected_names = [replica for replica in faulty if replica.affected.names]
-    for replica in with_affected_names[:_MAX_DETAIL_STREAMS]:
-        place = f" in {replica.stream}" if len(faulty) > 1 else ""
-        detail += f" Affected{place}: {_affected_names(replica)}."
+    detail = _describe_consequences(faulty)
 
     decision = ""
     contested = dict.fromkeys(replica.stream for replica in faulty if replica.is_contested)
@@ -218,6 +239,16 @@ def _finding(cluster: Cluster, node: Node, faulty: list[StoredCopy], fault: str)
         remedies=_remedies(cluster, node, faulty),
         decision=decision,
     )
+
+
+def _describe_consequences(faulty: list[StoredCopy]) -> str:
+    """Return the detail of a finding: that reads may fail, and what is affected in the first few streams."""
+    detail = "A read may fail or return other data when this node serves it."
+    with_affected_names = [replica for replica in faulty if replica.affected.names]
+    for replica in with_affected_names[:_MAX_DETAIL_STREAMS]:
+        place = f" in {replica.stream}" if len(faulty) > 1 else ""
+        detail += f" Affected{place}: {_affected_names(replica)}."
+    return detail
 
 
 def _affected_names(replica: StoredCopy, max_names: int = 6) -> str:
@@ -261,20 +292,9 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
     stored = _stored_replicas(cluster)
     # each choice lists the intact replicas of the stream as `kept`; it is None for an unknown or unreplicated stream
     choices = {replica: _choose_intact_replicas(cluster, reported, stored, replica) for replica in faulty}
-    running_nodes = {other.name for other in cluster.nodes if other.is_up}
-    rebuildable = {
-        replica: choice
-        for replica, choice in choices.items()
-        if choice and _has_intact_replica_on(running_nodes, choice)
-    }
-
-    # this is empty if no rebuild is possible yet
-    rebuild_remedies = rebuild(cluster, reported, node, list(rebuildable.values())) if rebuildable else ()
-    # a contested replica can have the only writes of a time when its node ran alone
-    is_any_contested = any(replica.is_contested for replica in rebuildable)
-    for remedy in rebuild_remedies:
-        may_lose_writes = is_any_contested and remedy.action != "stream.move-leader"
-        yield _as_destructive_manual_step(remedy) if may_lose_writes else remedy
+    rebuildable = _with_intact_replica_on_running_node(cluster, choices)
+    rebuild_remedies = _rebuild_remedies(cluster, reported, node, rebuildable)
+    yield from rebuild_remedies
 
     not_ready: list[str] = []
     without_intact_replica: list[StreamKey] = []
@@ -294,6 +314,36 @@ def _remedies(cluster: Cluster, node: Node, faulty: list[StoredCopy]) -> Iterato
         )
     if without_intact_replica:
         yield from _remedies_without_intact_replica(cluster, without_intact_replica)
+
+
+def _with_intact_replica_on_running_node(
+    cluster: Cluster, choices: Mapping[StoredCopy, Vote | None]
+) -> dict[StoredCopy, Vote]:
+    """Keep only the faulty replicas that can be rebuilt, because a running node has an intact replica to copy."""
+    running_nodes = {node.name for node in cluster.nodes if node.is_up}
+    return {
+        replica: choice
+        for replica, choice in choices.items()
+        if choice and _has_intact_replica_on(running_nodes, choice)
+    }
+
+
+def _rebuild_remedies(
+    cluster: Cluster, reported: Copies, node: Node, rebuildable: Mapping[StoredCopy, Vote]
+) -> list[Remedy]:
+    """Return the remedies that rebuild the faulty replicas of a node; none if no rebuild is possible yet.
+
+    A contested replica can have the only copy of writes from a time when its node ran alone. A rebuild would lose
+    them, so each remedy except the move of a leader is then destructive, and left to a person.
+    """
+    if not rebuildable:
+        return []
+    remedies = rebuild(cluster, reported, node, list(rebuildable.values()))
+    if not any(replica.is_contested for replica in rebuildable):
+        return list(remedies)
+    return [
+        remedy if remedy.action == "stream.move-leader" else _as_destructive_manual_step(remedy) for remedy in remedies
+    ]
 
 
 def _as_destructive_manual_step(remedy: Remedy) -> Remedy:
@@ -361,6 +411,10 @@ def _choose_intact_replicas(
             to_rebuild.append(replica)
         elif is_verified or not faulty.is_contested:
             to_keep.append(replica)
+    return Vote(stream, tuple(to_keep), tuple(to_rebuild), _leader_node_name(cluster, stream), faulty.is_contested)
+
+
+def _leader_node_name(cluster: Cluster, stream: Stream) -> str:
+    """Return the name of the node that leads a stream; an empty string if it is unknown."""
     leader = by_server_name(cluster).get(stream.state.leader) if stream.state is not None else None
-    leader_name = leader.name if leader is not None else ""
-    return Vote(stream, tuple(to_keep), tuple(to_rebuild), leader_name, faulty.is_contested)
+    return leader.name if leader is not None else ""

@@ -88,9 +88,7 @@ def _risk_of_restart(cluster: Cluster, vanished: VanishedStores) -> str:
     ``vanished.nodes`` have lost their store directory, and ``vanished.others`` still have theirs. An empty restart
     is safe only if the others are a majority, and can refill every stream.
     """
-    stores = [node.store.value for node in vanished.nodes if isinstance(node.store, Seen)]
-    unmounted = dict.fromkeys(store.unmounted for store in stores if store.unmounted)
-    if unmounted:
+    if unmounted := _unmounted_paths(vanished):
         return f"The disk for {listing(unmounted)} is not mounted"
     if not vanished.others:
         return "No store has the data, so a restart would lose it"
@@ -101,7 +99,18 @@ def _risk_of_restart(cluster: Cluster, vanished: VanishedStores) -> str:
     only_copies = [copy.words for copy in vanished.only_copies()]
     if only_copies:
         return f"A restart would lose {listing(only_copies, 3)}"
-    are_other_stores_read = all(isinstance(node.store, Seen) for node in vanished.others)
-    if len(vanished.nodes) > 1 and are_other_stores_read and not vanished.can_peers_refill:
+    if _lacks_intact_quorum(vanished):
         return f"Some streams have no quorum of intact replicas on {other_nodes}"
     return ""
+
+
+def _unmounted_paths(vanished: VanishedStores) -> list[str]:
+    """Return the distinct paths of the vanished stores whose disk is not mounted."""
+    stores = [node.store.value for node in vanished.nodes if isinstance(node.store, Seen)]
+    return list(dict.fromkeys(store.unmounted for store in stores if store.unmounted))
+
+
+def _lacks_intact_quorum(vanished: VanishedStores) -> bool:
+    """Tell whether several stores have vanished, and the others were all read but cannot refill every stream."""
+    are_other_stores_read = all(isinstance(node.store, Seen) for node in vanished.others)
+    return len(vanished.nodes) > 1 and are_other_stores_read and not vanished.can_peers_refill
