@@ -45,19 +45,16 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
     """
     all_files = list(given)
     server_names = {files.directory: logged_name(files) or files.server_name for files in all_files}
-    uses_of_server_name = Counter(name for name in server_names.values() if name)
+    uses_of_server_name = Counter(server_names.values())
     uses_of_host = Counter(files.host for files in all_files)
     no_ui = scope.why(Reason.UNKNOWN, "the host of its UI port")
-    members: list[NodeDraft] = []
+    drafts: list[NodeDraft] = []
     used_names: set[str] = set()
     for files in all_files:
         server_name = server_names[files.directory]
-        unique_server_name = server_name if server_name and uses_of_server_name[server_name] == 1 else ""
-        unique_host = files.host if uses_of_host[files.host] == 1 and files.host not in LOOPBACK_HOSTS else ""
-        proper_name = files.given_name or unique_server_name
-        name = proper_name or unique_host or PurePath(files.directory).name or files.directory
-        if name in used_names:
-            name = files.directory
+        unique_host = _unique_host(files, uses_of_host)
+        proper_name = _proper_name(files, server_name, uses_of_server_name)
+        name = _free_name(proper_name or unique_host, files.directory, used_names)
         used_names.add(name)
         draft = NodeDraft(
             node=with_files(replace(empty_draft(name, (), scope), ui=no_ui), files),
@@ -66,8 +63,26 @@ def drafts_from_files(given: Iterable[NodeFiles], scope: Scope) -> list[NodeDraf
             is_named_by_host=bool(unique_host and not proper_name),
             host="" if files.given_name else unique_host,
         )
-        members.append(draft)
-    return members
+        drafts.append(draft)
+    return drafts
+
+
+def _unique_host(files: NodeFiles, uses_of_host: Counter[str]) -> str:
+    """Return the host of a directory; an empty string if it is a loopback host, or has further directories."""
+    return files.host if uses_of_host[files.host] == 1 and files.host not in LOOPBACK_HOSTS else ""
+
+
+def _proper_name(files: NodeFiles, server_name: str | None, uses_of_server_name: Counter[str | None]) -> str:
+    """Return the name that the operator gave a node, else its server name if no other has it, else an empty string."""
+    if files.given_name:
+        return files.given_name
+    return server_name if server_name and uses_of_server_name[server_name] == 1 else ""
+
+
+def _free_name(preferred_name: str, directory: str, used_names: set[str]) -> str:
+    """Return the preferred name, or without one the directory's name. If that is taken, return the whole path."""
+    name = preferred_name or PurePath(directory).name or directory
+    return directory if name in used_names else name
 
 
 def with_files(node: Node, files: NodeFiles) -> Node:

@@ -62,14 +62,19 @@ def inventory_lines(
     if loaded_inventory is None:
         return
     parts = [] if is_named else list(_cluster_parts(loaded_inventory, nodes, servers, supplied_login_options))
-    counts = {"threshold": len(judging.thresholds), "mute": len(judging.mutes), "extension": len(judging.extensions)}
-    for noun, count in counts.items():
-        if count:
-            parts.append(f"{count} {noun}" if count == 1 else f"{count} {noun}s")
+    parts += _check_setting_parts(judging)
     profile = f", profile {loaded_inventory.choice.profile}" if loaded_inventory.choice.profile is not None else ""
     why_unused = "not used, because your options name the nodes" if is_named else "it names no nodes"
     summary = "; ".join(parts) or why_unused
     yield printable(f"inventory {loaded_inventory.path}{profile}: {summary}")
+
+
+def _check_setting_parts(judging: Judging) -> Iterator[str]:
+    """Yield the parts of the inventory's notice that count its settings for checks, such as ``2 mutes``."""
+    counts = {"threshold": len(judging.thresholds), "mute": len(judging.mutes), "extension": len(judging.extensions)}
+    for noun, count in counts.items():
+        if count:
+            yield f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def _cluster_parts(
@@ -271,23 +276,33 @@ def _read_nodes(loaded_inventory: LoadedInventory, *, sudo: bool) -> InventoryTa
     for name, node in loaded_inventory.choice.value("nodes").items():
         path = (*loaded_inventory.choice.path("nodes"), name)
         directory = _node_directory(loaded_inventory, name, node, path, sudo=sudo)
-        place = directory.place if directory is not None else None
+        directory_place = None
         if directory is not None:
-            duplicate = next((other for other in directories if other.identity == directory.identity), None)
-            if duplicate is not None:
-                raise loaded_inventory.error_at((*path, "dir"), f"it is also the directory of {duplicate.name}")
+            _refuse_duplicate_directory(loaded_inventory, path, directory, directories)
             directories.append(directory)
-        server = server_address(node.nats, loaded_inventory.place_of((*path, "nats"))) if node.nats else None
-        if server is not None:
-            servers.append(replace(server, directory=place))
+            directory_place = directory.place
+        server_text = None
+        if node.nats:
+            server = server_address(node.nats, loaded_inventory.place_of((*path, "nats")))
+            servers.append(replace(server, directory=directory_place))
+            server_text = server.text
         if node.ui is not None:
             ui = ui_address(node.ui, loaded_inventory.place_of((*path, "ui")))
-            uis.append(replace(ui, directory=place, client=server.text if server is not None else None))
+            uis.append(replace(ui, directory=directory_place, client=server_text))
         for file, key_path in each_of(node.log, (*path, "log")):
             logs.append(LogFile(_log_file(loaded_inventory, file, key_path), name))
-        if directory is None and server is None:
+        if directory is None and not node.nats:
             raise loaded_inventory.error_at(path, "expected dir, nats or both")
     return InventoryTargets(tuple(directories), tuple(servers), tuple(uis), logs=tuple(logs))
+
+
+def _refuse_duplicate_directory(
+    loaded_inventory: LoadedInventory, path: TomlPath, directory: NodeDirectory, earlier: Iterable[NodeDirectory]
+) -> None:
+    """Raise ``UsageError`` if the node at the key ``path`` has the same directory as an ``earlier`` node."""
+    for other in earlier:
+        if other.identity == directory.identity:
+            raise loaded_inventory.error_at((*path, "dir"), f"it is also the directory of {other.name}")
 
 
 def named_node(loaded_inventory: LoadedInventory | None, name: str, *, sudo: bool) -> tuple[NodeDirectory, str | None]:
@@ -318,22 +333,29 @@ def _node_directory(
             if value is not None:
                 raise loaded_inventory.error_at((*path, key), "this key needs `dir`, which is missing")
         return None
-    if node.ssh is not None:
-        if is_remote(node.dir) or not node.dir.startswith("/"):
-            raise loaded_inventory.error_at((*path, "dir"), "expected an absolute path on the host in `ssh`")
-        from urllib.parse import quote
-
-        location = f"{SCHEME}{node.ssh}{quote(node.dir)}"
-    elif is_remote(node.dir):
-        location = node.dir
-    else:
-        if node.sudo is not None:
-            raise loaded_inventory.error_at((*path, "sudo"), "this key is only for nodes on other hosts")
-        location = str(loaded_inventory.path_of(node.dir))
+    location = _location_of(loaded_inventory, node, node.dir, path)
     key_for_errors = "ssh" if node.ssh is not None else "dir"
     place_for_errors = loaded_inventory.place_of((*path, key_for_errors))
     directory = node_at(name, location, sudo=sudo or bool(node.sudo), option=place_for_errors)
     return replace(directory, service=node.service or directory.service)
+
+
+def _location_of(loaded_inventory: LoadedInventory, node: NodeTable, directory: str, path: TomlPath) -> str:
+    """Return a node's ``directory`` as ``--node`` would name it: as a URL for another host, or as a local path.
+
+    Raise ``UsageError`` at the node's key ``path`` if its keys ``ssh`` or ``sudo`` do not fit the directory.
+    """
+    if node.ssh is not None:
+        if is_remote(directory) or not directory.startswith("/"):
+            raise loaded_inventory.error_at((*path, "dir"), "expected an absolute path on the host in `ssh`")
+        from urllib.parse import quote
+
+        return f"{SCHEME}{node.ssh}{quote(directory)}"
+    if is_remote(directory):
+        return directory
+    if node.sudo is not None:
+        raise loaded_inventory.error_at((*path, "sudo"), "this key is only for nodes on other hosts")
+    return str(loaded_inventory.path_of(directory))
 
 
 def _log_file(loaded_inventory: LoadedInventory, written: str, path: TomlPath) -> Path:

@@ -177,8 +177,8 @@ def node_directories(
 ) -> tuple[NodeDirectory, ...]:
     """Parse every ``--node``. Raises ``UsageError`` if a directory or a name occurs twice.
 
-    It also refuses ``--sudo`` if all nodes are containers, where it has no use. ``has_peers`` allows it anyway: it
-    is true with ``--ssh``, which reads further nodes.
+    ``--sudo`` has no use in containers, so it is refused if all nodes are containers. The exception is
+    ``has_peers``: the option ``--ssh`` then reads further nodes, which may need sudo.
     """
     nodes: list[NodeDirectory] = []
     text_by_identity: dict[str, str] = {}
@@ -191,7 +191,11 @@ def node_directories(
             raise UsageError(f"--node: two directories are named {node.name}")
         text_by_identity[identity] = text
         nodes.append(node)
-    are_all_containers = bool(nodes) and all(isinstance(node.host, ContainerHost) for node in nodes)
-    if sudo and are_all_containers and not has_peers:
+    if sudo and _are_all_containers(nodes) and not has_peers:
         raise UsageError("--sudo is only for nodes on this machine and for ssh:// nodes")
     return tuple(nodes)
+
+
+def _are_all_containers(nodes: list[NodeDirectory]) -> bool:
+    """Tell whether there are nodes, and each of them is read inside a container."""
+    return bool(nodes) and all(isinstance(node.host, ContainerHost) for node in nodes)

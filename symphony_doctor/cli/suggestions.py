@@ -104,17 +104,24 @@ def with_suggestion(error: click.NoSuchOption) -> click.UsageError:
 
     typed = error.option_name
     context = error.ctx
-    has_json_option = context is not None and any("--json" in parameter.opts for parameter in context.command.params)
-    is_before_command = context is not None and context.parent is None
-    if typed in {"--format", "-o"} and has_json_option:
-        hint = "This command prints text, or JSON with --json."
-    elif typed == "--output" and has_json_option:
-        hint = "This command prints its result. To write a file, add > FILE."
-    elif error.possibilities:
+    if hint := _output_hint(typed, context):
+        return click.UsageError(f"No such option {typed!r}. {hint}", context)
+    if error.possibilities:
         nearest = max(error.possibilities, key=lambda flag: difflib.SequenceMatcher(None, typed, flag).ratio())
         return click.NoSuchOption(typed, possibilities=[nearest], ctx=context)
-    elif is_before_command:
+    is_before_command = context is not None and context.parent is None
+    if is_before_command:
         hint = f"Options follow the command, as in {doctor_command('run', typed)}."
-    else:
-        return error
-    return click.UsageError(f"No such option {typed!r}. {hint}", context)
+        return click.UsageError(f"No such option {typed!r}. {hint}", context)
+    return error
+
+
+def _output_hint(typed: str, context: click.Context | None) -> str:
+    """Return a hint for someone who ``typed`` an output option at a command that has only --json; else no text."""
+    if context is None or not any("--json" in parameter.opts for parameter in context.command.params):
+        return ""
+    if typed in {"--format", "-o"}:
+        return "This command prints text, or JSON with --json."
+    if typed == "--output":
+        return "This command prints its result. To write a file, add > FILE."
+    return ""

@@ -188,9 +188,9 @@ class _Merger:
         present_routes = {route.address for route in config.cluster.routes}
         if any(route.address not in present_routes for route in model.cluster.routes):
             self.take(("cluster", "routes"))
-        port = config.cluster.listen.port if config.cluster.listen else None
-        model_port = model.cluster.listen.port if model.cluster.listen else None
-        # behind an advertised address, the port of the routes can be another one
+        port = _route_port(config)
+        model_port = _route_port(model)
+        # a node that advertises an address can listen on another port than its peers connect to
         is_port_wrong = port != model_port and config.cluster.advertise is None
         if port is None or is_port_wrong:
             self.text = remove_key(self.text, NATS, ("cluster", "port"))
@@ -202,9 +202,7 @@ class _Merger:
         One setting is changed at a time, because each change moves the lines. Raise ``EditError`` if a problem stays.
         """
         for _ in range(_MAX_PROBLEMS):
-            errors = [problem for problem in _problems_of(self.text) if not problem.warning]
-            # the model runs, so its server's version accepts what the model has
-            refusals = [error for error in errors if error.message not in self._accepted_problems()]
+            refusals = self._refused_settings()
             if not refusals:
                 return
             first_refusal = refusals[0]
@@ -215,8 +213,21 @@ class _Merger:
                 raise EditError(f"the server would refuse the result: {first_refusal.message}")
         raise EditError("the server refuses too many of its settings")
 
+    def _refused_settings(self) -> list[Problem]:
+        """Return the errors in the text that would keep a server from starting.
+
+        An error that the model has too does not count: the model's server runs, so this version accepts the setting.
+        """
+        errors = [problem for problem in _problems_of(self.text) if not problem.warning]
+        return [error for error in errors if error.message not in self._accepted_problems()]
+
     def _accepted_problems(self) -> set[str]:
         return {problem.message for problem in _problems_of(self._model) if problem.since}
+
+
+def _route_port(config: NatsConfig) -> int | None:
+    """Return the port on which a server listens for routes; ``None`` if the configuration has none."""
+    return config.cluster.listen.port if config.cluster is not None and config.cluster.listen else None
 
 
 def _problems_of(text: str) -> tuple[Problem, ...]:

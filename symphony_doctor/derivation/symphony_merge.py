@@ -99,22 +99,30 @@ class _Merger:
     def _is_damaged(self, path: KeyPath, value: object, model_value: object) -> bool:
         """Tell whether the node's value at ``path`` must be replaced by the model's.
 
-        It must if it lacks a seed or a JWT of the model, if it is absent or empty unlike that of all peers, or if it is
-        a salt that has lost characters. Any other difference may be a change on purpose.
+        The value is damaged if it is empty by mistake, lacks a seed or a JWT that the model has, or is a salt that has
+        lost characters. Any other difference may be a change on purpose.
         """
         if value == model_value:
             return False
         if _is_empty(value):
-            all_peers_have_value = not any(_is_empty(_value_at(peer, path)) for peer in self._peers)
-            if all_peers_have_value or _public_keys_in(model_value):
-                return True
-            return value is _ABSENT and self._is_everywhere(path)  # all peers have the key, if only with no value
+            return self._is_empty_by_mistake(path, value, model_value)
         lost_seeds_and_jwts = _public_keys_in(model_value) - _public_keys_in(value)
         if lost_seeds_and_jwts:
             return True
         if path[-1] == "salt" and isinstance(value, str) and isinstance(model_value, str):
             return is_remnant(value, model_value)
         return False
+
+    def _is_empty_by_mistake(self, path: KeyPath, value: object, model_value: object) -> bool:
+        """Tell whether the node's empty or absent ``value`` at ``path`` should have content.
+
+        It should if all peers have a value there, or if the model has a seed or a JWT there. An absent key is also a
+        mistake if all peers have the key, even with an empty value.
+        """
+        all_peers_have_value = not any(_is_empty(_value_at(peer, path)) for peer in self._peers)
+        if all_peers_have_value or _public_keys_in(model_value):
+            return True
+        return value is _ABSENT and self._is_everywhere(path)
 
     def _is_everywhere(self, path: KeyPath) -> bool:
         return all(_value_at(peer, path) is not _ABSENT for peer in self._peers)
@@ -137,13 +145,20 @@ def _public_keys_in(value: object) -> set[str]:
         return set(chain.from_iterable(map(_public_keys_in, items)))
     if not isinstance(value, str):
         return set()
+    return _keys_of_seeds(value) | _key_of_jwt(value)
+
+
+def _keys_of_seeds(text: str) -> set[str]:
+    """Return ``seed KEY`` with the public key of each usable seed in a text."""
     # the search also finds private keys, which have no kind, and seeds in lower case, which are not usable
-    seeds = (value[span.start : span.end] for span in nkey.find_seeds(value) if span.kind is not None)
-    keys = {f"seed {nkey.public_of_seed(seed)}" for seed in seeds if seed.isupper()}
+    seeds = (text[span.start : span.end] for span in nkey.find_seeds(text) if span.kind is not None)
+    return {f"seed {nkey.public_of_seed(seed)}" for seed in seeds if seed.isupper()}
+
+
+def _key_of_jwt(text: str) -> set[str]:
+    """Return ``JWT KEY`` with the subject of a text that is a validly signed JWT; nothing for any other text."""
     try:
-        token = jwt.decode(value)
+        token = jwt.decode(text)
     except jwt.JwtError:
-        return keys
-    if token.signature_valid:
-        keys.add(f"JWT {token.subject}")
-    return keys
+        return set()
+    return {f"JWT {token.subject}"} if token.signature_valid else set()

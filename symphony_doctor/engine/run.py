@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
@@ -87,15 +87,8 @@ def run(
 
 
 def _result_of(check: Check, output: _CheckOutput, cluster: Cluster) -> CheckResult:
-    """Sum up the output of a check for the report. It has passed only if it yielded neither a finding nor a gap."""
-    if output.crash:
-        status = Status.CRASHED
-    elif output.findings:
-        status = Status.FAILED
-    elif output.gaps:
-        status = Status.SKIPPED
-    else:
-        status = Status.PASSED
+    """Sum up the output of a check for the report: its status, and the reason if it has crashed or was skipped."""
+    status = _status_of(output)
     is_skipped = status is Status.SKIPPED
     # evidence that the doctor tried to read and did not get, unlike evidence that was not asked for or does not exist
     has_failed_read = is_skipped and any(gap.missing.state in _UNPROVEN for gap in output.gaps)
@@ -117,6 +110,15 @@ def _result_of(check: Check, output: _CheckOutput, cluster: Cluster) -> CheckRes
         is_version_1=is_version_1(check),
         traits=check.traits,
     )
+
+
+def _status_of(output: _CheckOutput) -> Status:
+    """Return the status of a check. It has passed only if it yielded neither a finding nor a gap."""
+    if output.crash:
+        return Status.CRASHED
+    if output.findings:
+        return Status.FAILED
+    return Status.SKIPPED if output.gaps else Status.PASSED
 
 
 def _nodes_without_gaps(gaps: Iterable[Gap], cluster: Cluster) -> tuple[str, ...]:
@@ -148,23 +150,28 @@ def _describe_gaps(gaps: Iterable[Gap]) -> str:
     reasons_by_node = by_key((gap.node, gap.missing.why) for gap in gaps)
     nodes_by_reason: dict[str, list[str]] = {}
     for node, reasons in reasons_by_node.items():
-        for reason in dict.fromkeys(reasons):
-            is_part_of_another = any(reason != other and reason in other for other in reasons)
-            if is_part_of_another:
-                continue
+        for reason in _without_repetitions(reasons):
             nodes = nodes_by_reason.setdefault(reason, [])
             if node is not None:
                 nodes.append(node)
     return "; ".join(f"{', '.join(nodes)}: {reason}" if nodes else reason for reason, nodes in nodes_by_reason.items())
 
 
+def _without_repetitions(reasons: Iterable[str]) -> Iterator[str]:
+    """Yield each reason once, and leave out those that are part of a longer one."""
+    distinct = dict.fromkeys(reasons)
+    for reason in distinct:
+        if not any(reason != other and reason in other for other in distinct):
+            yield reason
+
+
 def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) -> _CheckOutput:
     """Run one check, and collect its findings and gaps. Never raise: an exception becomes the output's ``crash``.
 
-    A check that crashes keeps what it has yielded. One that yields without end keeps nothing.
+    If the check crashes, the results that it has yielded until then are kept. If it yields too many results, it is
+    stopped and all of them are discarded.
     """
-    works_without_nodes = check.needs and CLUSTER_KINDS.issuperset(check.needs)
-    if not cluster.nodes and not works_without_nodes:
+    if not cluster.nodes and not _works_without_nodes(check):
         # the check would find nothing, and so would seem to pass
         return _CheckOutput(findings=(), gaps=(Gap(None, _NO_NODE),), crash="", seconds=0.0)
     findings: list[Finding] = []
@@ -191,6 +198,11 @@ def _run_check(check: Check, cluster: Cluster, thresholds: Mapping[str, float]) 
         log_traceback(error)
         crash = describe(error)
     return _CheckOutput(tuple(findings), tuple(gaps), crash, time.perf_counter() - began)
+
+
+def _works_without_nodes(check: Check) -> bool:
+    """Tell whether a check needs only evidence that belongs to the whole cluster, and none of a node."""
+    return bool(check.needs) and CLUSTER_KINDS.issuperset(check.needs)
 
 
 def _is_about_probe_bucket(finding: Finding) -> bool:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from symphony_doctor.errors import UnknownCode, UsageError
 from symphony_doctor.model.check import Check, is_of_family
 from symphony_doctor.model.command import doctor_command
-from symphony_doctor.model.judging import Judging
+from symphony_doctor.model.judging import Judging, Threshold
 
 
 def select(checks: Iterable[Check], wanted: Iterable[str], ignored: Iterable[str]) -> tuple[Check, ...]:
@@ -65,17 +65,28 @@ def check_judging(judging: Judging, checks: Iterable[Check], *, allows_unknown: 
     threshold that its check does not have.
     """
     by_code = {check.code: check for check in checks}
-    references = [(threshold.code, threshold.where) for threshold in judging.thresholds]
-    references += [(mute.code, mute.where) for mute in judging.mutes]
-    for code, where in references:
-        if code not in by_code and not allows_unknown:
-            closest = _closest_code_or_name(code, by_code.values())
-            closest_code = next((check.code for check in by_code.values() if closest in {check.code, check.name}), None)
-            raise UnknownCode(f"{where}: no check has the code {code!r}; {_hint(closest_code)}")
+    if not allows_unknown:
+        for threshold in judging.thresholds:
+            _require_known_code(threshold.code, threshold.where, by_code)
+        for mute in judging.mutes:
+            _require_known_code(mute.code, mute.where, by_code)
     for threshold in judging.thresholds:
-        if threshold.code not in by_code:
-            continue  # an unknown code that is allowed
-        valid_names = [parameter.name for parameter in by_code[threshold.code].parameters]
-        if threshold.name not in valid_names:
-            hint = f"its thresholds are {', '.join(valid_names)}" if valid_names else "it has no thresholds"
-            raise UsageError(f"{threshold.where}: {threshold.code} has no threshold {threshold.name!r}: {hint}")
+        if threshold.code in by_code:
+            _require_known_threshold(threshold, by_code[threshold.code])
+
+
+def _require_known_code(code: str, where: str, by_code: Mapping[str, Check]) -> None:
+    """Raise ``UnknownCode`` if no check has the code that the operator wrote at ``where``. Suggest a similar one."""
+    if code in by_code:
+        return
+    closest = _closest_code_or_name(code, by_code.values())
+    closest_code = next((check.code for check in by_code.values() if closest in {check.code, check.name}), None)
+    raise UnknownCode(f"{where}: no check has the code {code!r}; {_hint(closest_code)}")
+
+
+def _require_known_threshold(threshold: Threshold, check: Check) -> None:
+    """Raise ``UsageError`` if a check has no threshold of the name that the operator has set."""
+    valid_names = [parameter.name for parameter in check.parameters]
+    if threshold.name not in valid_names:
+        hint = f"its thresholds are {', '.join(valid_names)}" if valid_names else "it has no thresholds"
+        raise UsageError(f"{threshold.where}: {threshold.code} has no threshold {threshold.name!r}: {hint}")

@@ -44,23 +44,41 @@ def seconds_until_futile(report: Report, cluster: Cluster, checks: Iterable[Chec
     operator can remove the root causes, return 0, or ``SETTLING_SECONDS`` if the cluster may still be changing.
     """
     operator_only_checks = {check.code: check for check in checks if needs_operator(check)}
-    problems = [item for item in report.findings if item.severity > Severity.INFO]
-    root_causes = [item for item in report.roots if item.severity > Severity.INFO]
-    if _awaits_evidence(report) or any(root.code not in operator_only_checks for root in root_causes):
+    root_codes = {root.code for root in _without_notes(report.roots)}
+    if _awaits_evidence(report) or not root_codes.issubset(operator_only_checks):
         return None
-    # findings that could pass by themselves, but that a root cause for the operator explains
-    transient_symptoms = [item for item in problems if item.code not in operator_only_checks]
-    # the cause of a symptom can be misjudged, so give up only if the verdict stays an error without the symptom
-    if any(_root_of(symptom, report).severity < Severity.ERROR for symptom in transient_symptoms):
+    # these findings could pass by themselves, but a root cause that needs the operator explains them
+    symptoms = [finding for finding in _without_notes(report.findings) if finding.code not in operator_only_checks]
+    if not _are_all_caused_by_errors(symptoms, report):
         return None
-    # a node may be starting, and Kubernetes replaces files and pods by itself
-    may_nodes_change = any(node.is_down or isinstance(node.pod, Seen) for node in cluster.nodes)
-    # Symphony changes its buckets soon after its start, which can affect each check that reads more than settings
-    needs_more_than_settings = any(
-        not _SETTINGS.issuperset(operator_only_checks[root.code].needs) for root in root_causes
-    )
-    may_buckets_change = needs_more_than_settings and _may_have_just_started(cluster)
-    return SETTLING_SECONDS if transient_symptoms or may_nodes_change or may_buckets_change else 0.0
+    root_checks = [operator_only_checks[code] for code in root_codes]
+    return SETTLING_SECONDS if symptoms or _may_still_change(cluster, root_checks) else 0.0
+
+
+def _without_notes(findings: Iterable[ReportedFinding]) -> list[ReportedFinding]:
+    """Return the findings that are warnings or worse."""
+    return [finding for finding in findings if finding.severity > Severity.INFO]
+
+
+def _are_all_caused_by_errors(symptoms: Iterable[ReportedFinding], report: Report) -> bool:
+    """Tell whether the root cause of each symptom is an error.
+
+    The doctor can misjudge a cause, and the symptom may then pass by itself after all. Giving up is still right if the
+    verdict would stay an error without that symptom.
+    """
+    return all(_root_of(symptom, report).severity >= Severity.ERROR for symptom in symptoms)
+
+
+def _may_still_change(cluster: Cluster, checks: Iterable[Check]) -> bool:
+    """Tell whether the evidence for some ``checks`` may change soon, without any action of the operator.
+
+    A node that is down may be starting, and Kubernetes replaces files and pods by itself. Symphony also changes its
+    buckets soon after its start, which can affect each check that reads more than settings.
+    """
+    if any(node.is_down or isinstance(node.pod, Seen) for node in cluster.nodes):
+        return True
+    reads_more_than_settings = any(not _SETTINGS.issuperset(check.needs) for check in checks)
+    return reads_more_than_settings and _may_have_just_started(cluster)
 
 
 def _awaits_evidence(report: Report) -> bool:

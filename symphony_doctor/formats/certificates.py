@@ -18,6 +18,7 @@ from symphony_doctor.model.certificate import Certificate, Chain, Signer
 
 if TYPE_CHECKING:
     from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
 T = TypeVar("T")
 _MAX_NAME_CHARACTERS = 300
@@ -225,14 +226,12 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
     """
     from cryptography import x509  # noqa: PLC0415
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
-    from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 
     start = certificate.find(_BEGIN)
     end = certificate.find(_END)
     if start < 0 or end < start:
         return "cert_file contains no certificate"
-    private_block = _KEY.search(key)
-    if private_block is None and not key.startswith(DERIVED + _PUBLIC_KEY):
+    if _KEY.search(key) is None and not key.startswith(DERIVED + _PUBLIC_KEY):
         return "key_file contains no private key"
     try:
         certificate_public_key = x509.load_pem_x509_certificate(certificate[start : end + len(_END)]).public_key()
@@ -240,6 +239,19 @@ def pair_flaw(certificate: bytes, key: bytes) -> str | None:
         return "cert_file contains a damaged certificate"
     except UnsupportedAlgorithm:
         return None
+    return _key_flaw(key, certificate_public_key)
+
+
+def _key_flaw(key: bytes, certificate_public_key: PublicKeyTypes) -> str | None:
+    """Return why a key file is unusable, or does not belong to a certificate's public key.
+
+    ``key`` is a private key in PEM, or the public key that another host has derived from it, after the marker
+    ``DERIVED``. Return ``None`` if the keys match, or if the algorithm is not supported here.
+    """
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
+    from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
+
+    private_block = _KEY.search(key)
     try:
         if private_block is None:
             derived_public_key = serialization.load_pem_public_key(key.removeprefix(DERIVED))

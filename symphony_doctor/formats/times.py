@@ -146,12 +146,18 @@ def _read_moment(text: str, now: float) -> Time | None:
     if file_name := _IN_FILE_NAME.fullmatch(text):
         stamp_before_suffix, stamp_at_end = file_name.groups()
         return _read_iso(stamp_before_suffix or stamp_at_end)
+    return _read_calendar_time(text, now)
+
+
+def _read_calendar_time(text: str, now: float) -> Time | None:
+    """Read a day, a time of day or both, with an optional zone; return ``None`` if the text has another form."""
     parts = _DAY_AND_CLOCK.fullmatch(text)
     if parts is None:
         return None
-    day = parts["day"] or ""
-    clock = parts["clock"] or ""
-    zone = parts["zone"] or ""
+    texts = parts.groupdict(default="")
+    day = texts["day"]
+    clock = texts["clock"]
+    zone = texts["zone"]
     # a day alone can have the name of a zone, but not an offset such as -05
     has_offset = bool(zone) and not zone.isalpha()
     if clock or (day and not has_offset):
@@ -190,14 +196,7 @@ def _read_day_and_clock(day: str, clock: str, zone_name: str, now: float) -> Tim
     If the day or the year is missing, take the latest such time that is not after ``now``.
     """
     zone = _zone_of(zone_name) if zone_name else _default_zone(day)
-    today = datetime.fromtimestamp(now, zone).date()
-    padded_clock = re.sub("^(?=.:)", "0", clock) or "00:00"  # 9:05 becomes 09:05
-    time_of_day = datetime.fromisoformat(f"{today}T{padded_clock}").time()
-    candidates = [datetime.combine(candidate, time_of_day, zone).timestamp() for candidate in _days_of(day, today)]
-    if not candidates:
-        raise TimeError
-    # the latest candidate comes first; a complete date is the only one, and may be in the future
-    start = next((candidate for candidate in candidates if candidate <= now), candidates[0])
+    start = _latest_matching_time(day, clock, zone, now)
     precision_by_colon_count = {1: _MINUTE, 2: 1}  # in seconds: 14:08 names a minute, and 14:08:59 a second
     # the doctor prints its own times as 2026-12-30, always in UTC
     is_printed_form = bool(re.fullmatch(r"[0-9]{4}-.*", day))
@@ -207,6 +206,20 @@ def _read_day_and_clock(day: str, clock: str, zone_name: str, now: float) -> Tim
         precision=precision_by_colon_count.get(clock.count(":"), DAY),
         is_zone_assumed=not zone_name and not is_printed_form,
     )
+
+
+def _latest_matching_time(day: str, clock: str, zone: timezone | None, now: float) -> float:
+    """Return the latest Unix time up to ``now`` that matches a day and a time of day. Raises ``TimeError``.
+
+    At 08:00, "9:05" means yesterday. A complete date has only one match, which is returned even if it is in the future.
+    """
+    today = datetime.fromtimestamp(now, zone).date()
+    padded_clock = re.sub("^(?=.:)", "0", clock) or "00:00"  # 9:05 becomes 09:05
+    time_of_day = datetime.fromisoformat(f"{today}T{padded_clock}").time()
+    latest_first = [datetime.combine(candidate, time_of_day, zone).timestamp() for candidate in _days_of(day, today)]
+    if not latest_first:
+        raise TimeError
+    return next((candidate for candidate in latest_first if candidate <= now), latest_first[0])
 
 
 def _default_zone(day: str) -> timezone | None:

@@ -82,9 +82,7 @@ def _split_into_parts(commands: list[Command]) -> list[_Part]:
     previous_heading = ""
     exported_login = None
     for command in commands:
-        node_hosts = () if command.node is None else (command.node,)
-        # where the command is pasted; one about a node may still run on this machine, which is the empty tuple
-        shell_hosts = () if command.is_here else node_hosts
+        shell_hosts = _shell_hosts(command)
         has_new_heading = command.comment not in {"", previous_heading}
         headings = (command.comment,) if has_new_heading else ()
         previous_heading = command.comment
@@ -95,18 +93,33 @@ def _split_into_parts(commands: list[Command]) -> list[_Part]:
             parts.append(_Part(shell_hosts, headings, task=EXPORT_CREDENTIALS))
             headings = ()  # the heading stands above the export, and is not repeated
 
-        if not command.arguments:  # only a heading
-            if headings:
-                parts.append(_Part(node_hosts, headings))
-        elif task := _manual_task(command):
-            parts.append(_Part(node_hosts, headings, task=task))
-        elif parts and parts[-1].hosts == shell_hosts and _can_follow(parts[-1].commands, command):
-            # the command can be pasted together with the previous ones
-            last_part = parts[-1]
-            parts[-1] = _Part(shell_hosts, (*last_part.headings, *headings), (*last_part.commands, command))
-        else:
-            parts.append(_Part(shell_hosts, headings, (command,)))
+        _add_command(parts, command, headings)
     return parts
+
+
+def _node_hosts(command: Command) -> tuple[str, ...]:
+    """Return the node that a command is about, as a tuple that is empty if there is none."""
+    return () if command.node is None else (command.node,)
+
+
+def _shell_hosts(command: Command) -> tuple[str, ...]:
+    """Return the node on which a command is pasted, as a tuple that is empty for this machine."""
+    return () if command.is_here else _node_hosts(command)
+
+
+def _add_command(parts: list[_Part], command: Command, headings: tuple[str, ...]) -> None:
+    """Add a command with its ``headings`` to ``parts``: to the last part if both can be pasted together."""
+    shell_hosts = _shell_hosts(command)
+    if not command.arguments:  # only a heading
+        if headings:
+            parts.append(_Part(_node_hosts(command), headings))
+    elif task := _manual_task(command):
+        parts.append(_Part(_node_hosts(command), headings, task=task))
+    elif parts and parts[-1].hosts == shell_hosts and _can_follow(parts[-1].commands, command):
+        last_part = parts[-1]
+        parts[-1] = _Part(shell_hosts, (*last_part.headings, *headings), (*last_part.commands, command))
+    else:
+        parts.append(_Part(shell_hosts, headings, (command,)))
 
 
 def _manual_task(command: Command) -> str:
@@ -178,22 +191,33 @@ def _introduction(part: _Part, previous: _Part | None, *, has_hosts: bool) -> st
     """Return the sentence above a block of commands, such as "If that worked, on node2: HEADING. TASK".
 
     A remedy is printed in parts, each with its hosts, headings, commands, and a task to do by hand. ``previous`` is
-    the part before this one. ``has_hosts`` means that the remedy has commands for nodes, so that a local command
-    must name its machine too. ``harmless`` makes a text safe to print.
+    the part before this one. ``has_hosts`` means that the remedy has commands for nodes. ``harmless`` makes a text
+    safe to print.
     """
-    circumstances = []
-    if previous is not None:
-        follows_change = any(not command.only_reads for command in previous.commands)
-        circumstances.append("if that worked" if follows_change else "then")
-    if part.hosts:
-        circumstances.append(f"on {join_names(map(harmless, part.hosts))}")
-    elif has_hosts and part.commands:
-        circumstances.append("on this machine")
-    if any(command.is_relative for command in part.commands):
-        circumstances.append("in the directory of Symphony")
+    circumstances = [] if previous is None else [_transition_from(previous)]
+    circumstances += _places_of(part, has_hosts=has_hosts)
     sentences = (*map(harmless, part.headings), *cautions(part.commands), part.task.removeprefix("# "))
     text = ". ".join(sentence for sentence in sentences if sentence)
     if not circumstances:
         return text
     opening = capitalised(", ".join(circumstances))
     return f"{opening}: {text}".rstrip()
+
+
+def _transition_from(previous: _Part) -> str:
+    """Return "if that worked" after a part that changes something, and "then" after any other."""
+    changes_something = any(not command.only_reads for command in previous.commands)
+    return "if that worked" if changes_something else "then"
+
+
+def _places_of(part: _Part, *, has_hosts: bool) -> Iterator[str]:
+    """Yield the phrases that say on which host, and in which directory, the commands of a part run.
+
+    This machine is named only with ``has_hosts``, that is, if other commands of the remedy run on nodes.
+    """
+    if part.hosts:
+        yield f"on {join_names(map(harmless, part.hosts))}"
+    elif has_hosts and part.commands:
+        yield "on this machine"
+    if any(command.is_relative for command in part.commands):
+        yield "in the directory of Symphony"

@@ -269,13 +269,9 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
         It follows from the full path of the store if ``store_dir`` is relative. Otherwise it is the working
         directory of the node's unit or process, unless that is the root directory.
         """
-        jetstream = self.nats_config.value.jetstream if isinstance(self.nats_config, Seen) else None
-        store_dir = posixpath.normpath(jetstream.store_dir.value) if jetstream and jetstream.store_dir else ""
-        store_path = self.store.value.path if isinstance(self.store, Seen) else ""
-        # with store_dir "data", the store /opt/symphony/data/jetstream shows the directory /opt/symphony
-        relative_part = f"/{store_dir}/jetstream"
-        if store_path.startswith("/") and store_path.endswith(relative_part):
-            return store_path.removesuffix(relative_part)
+        base_of_store = _base_of_relative_store(self)
+        if base_of_store is not None:
+            return base_of_store
         instance_directory = self.instance.value.working_directory if isinstance(self.instance, Seen) else ""
         return instance_directory if instance_directory not in {"", "/"} else None
 
@@ -318,6 +314,20 @@ class Node(Struct, frozen=True, metaclass=Version1Arguments):
     def loading(self) -> tuple[str, ...]:
         """Return the streams, by account and name, that the node's server is still loading after its start."""
         return self.running.value.loading if isinstance(self.running, Seen) else ()
+
+
+def _base_of_relative_store(node: Node) -> str | None:
+    """Return the directory against which a node's relative ``store_dir`` was resolved; ``None`` if it is unknown.
+
+    With the store_dir ``data``, the store /opt/symphony/data/jetstream shows the directory /opt/symphony.
+    """
+    jetstream = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+    store_dir = posixpath.normpath(jetstream.store_dir.value) if jetstream and jetstream.store_dir else ""
+    store_path = node.store.value.path if isinstance(node.store, Seen) else ""
+    relative_part = f"/{store_dir}/jetstream"
+    if store_path.startswith("/") and store_path.endswith(relative_part):
+        return store_path.removesuffix(relative_part)
+    return None
 
 
 class Cluster(Struct, frozen=True, metaclass=Version1Arguments):

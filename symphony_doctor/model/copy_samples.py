@@ -161,13 +161,18 @@ class CopySamples:
             earlier = before.get(replica.node)
             has_caught_up = replica.last >= highest_sequence_before
             is_following = earlier is not None and (reported_by_leader.current or replica.last > earlier.last)
-            if not has_caught_up or not is_following:
-                continue
-            # A server can be unhealthy because of another stream. Its replica may then have missed deletions, and so
-            # have extra messages. It counts only in the opposite case: if it has removed more than the leader.
-            seems_to_lack_messages = replica.removed > leader.removed and not removes_acknowledged(stream.config)
-            if replica.node in self.healthy or seems_to_lack_messages:
+            if has_caught_up and is_following and self._is_comparable_with_leader(stream, replica, leader):
                 yield replica
+
+    def _is_comparable_with_leader(self, stream: Stream, replica: Copy, leader: Copy) -> bool:
+        """Tell whether a follower's replica may be compared with the leader's.
+
+        A replica on a healthy server always may. A server can also be unhealthy because of another stream. Its
+        replica may then have missed deletions, so extra messages prove nothing. It is compared only in the opposite
+        case: if it has removed more messages than the leader.
+        """
+        seems_to_lack_messages = replica.removed > leader.removed and not removes_acknowledged(stream.config)
+        return replica.node in self.healthy or seems_to_lack_messages
 
     @cached_property
     def stored(self) -> Mapping[tuple[str, str], Mapping[str, Copy]]:

@@ -74,9 +74,14 @@ class Origins:
         results = {_refill_from(mirror, origin, self._cluster.observed_at) for origin in self.of(mirror)}
         if len(results) == 1:
             return results.pop()
-        if results or mirror.state is None:
-            return Refill.UNKNOWN  # the possible origins disagree, or no server reports the mirror
-        # no origin was found
+        if results:
+            return Refill.UNKNOWN  # the possible origins disagree
+        return self._refill_without_origin(mirror)
+
+    def _refill_without_origin(self, mirror: Stream) -> Refill:
+        """Return how much of a mirror could be restored, although the doctor has found no stream that it mirrors."""
+        if mirror.state is None:
+            return Refill.UNKNOWN  # no server reports the mirror
         if not mirror.state.messages:
             return Refill.WHOLE  # an empty mirror has nothing to lose
         # a deleted origin restores nothing, but an external one may exist where the doctor does not see it
@@ -134,16 +139,32 @@ def _origin_lacks_messages(mirror: StreamState, origin: StreamState, now: float)
     is_mirror_expiring = mirror.first_at + max_age(mirror.config) < now + _MAX_RESPONSE_GAP_SECONDS
     if not mirror.messages or is_mirror_expiring:
         return False  # the mirror has nothing to lose, or is about to drop its oldest message too
-    # the first message counts too: an origin that was restored from a backup is younger than its own messages
+    if _was_origin_recreated(mirror, origin):
+        return True
+    if _may_origin_have_just_replaced_messages(mirror, origin):
+        # Only the counts are comparable then. With max_bytes not even they are: a large message replaces several.
+        return _has_more_messages(mirror, origin) and not number(origin.config, "max_bytes")
+    return mirror.first_sequence < origin.first_sequence or _has_more_messages(mirror, origin)
+
+
+def _was_origin_recreated(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether a mirror has a message from before its origin began, so that the origin was created again.
+
+    An origin that was restored from a backup is younger than its own messages. It begins with its first message then.
+    """
     origin_began_at = min(origin.created_at, origin.first_at or origin.created_at)
-    if 0 < mirror.first_at < origin_began_at - timing.CLOCK_TOLERANCE:
-        return True  # the origin was deleted and created again
-    sequences_ahead = mirror.last_sequence - origin.last_sequence
-    begins_earlier = mirror.first_sequence < origin.first_sequence
-    # a mirror that is ahead was read later, so its newest messages do not count
-    has_more_messages = mirror.messages - max(0, sequences_ahead) > origin.messages
-    if sequences_ahead < 0 and any(number(origin.config, key) for key in LIMITS):
-        # An origin with limits has already replaced messages that a mirror which is behind still has. So only the
-        # counts can be compared, and not even these if one large message can replace several small ones.
-        return has_more_messages and not number(origin.config, "max_bytes")
-    return begins_earlier or has_more_messages
+    return 0 < mirror.first_at < origin_began_at - timing.CLOCK_TOLERANCE
+
+
+def _may_origin_have_just_replaced_messages(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether an origin has limits, and new messages that the mirror has not copied yet.
+
+    These have pushed old messages out of the origin. The mirror still has the old ones, but only for the moment.
+    """
+    return mirror.last_sequence < origin.last_sequence and any(number(origin.config, key) for key in LIMITS)
+
+
+def _has_more_messages(mirror: StreamState, origin: StreamState) -> bool:
+    """Tell whether a mirror has more messages than its origin, without those that came after the origin was read."""
+    sequences_ahead = max(0, mirror.last_sequence - origin.last_sequence)
+    return mirror.messages - sequences_ahead > origin.messages

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from symphony_doctor.formats.printable import one_line
+from symphony_doctor.model.evidence import Missing
 from symphony_doctor.model.finding import Gap, Severity
 from symphony_doctor.model.lookup import by_key
 from symphony_doctor.model.overview import NodeState, Verified
@@ -192,31 +193,15 @@ def counted_verdict(report: Report) -> Verdict:
 
     The first case that applies decides the first sentence. The reasons to doubt the result follow it.
     """
-    problems = [problem for problem in problems_of(report, verbose=True) if not problem.is_note]
     severity = max((reported.severity for reported in report.findings), default=None)
     doubts = doubts_of(report)
-    if problems:
-        problem_counts = f"{_problem_words(problems, report)}{muted_words(report)}"
-        return Verdict(". ".join([problem_counts, *doubts]), severity, proven=False)
-
-    is_repair_incomplete = report.differences or report.pending_restart
-    if is_repair_incomplete:
-        return Verdict(". ".join(doubts), severity, proven=False)
-
-    was_any_node_read = any(node.sources for node in report.nodes)
-    if not was_any_node_read or not report.results:
-        failure = "No check ran" if was_any_node_read else "Could not connect to any node"
-        return Verdict(". ".join([failure, *doubts]), severity, proven=False)
-
-    # a run that compares with an earlier report lists the findings that both have apart from the new ones
-    baseline_findings = report.since.still if report.since else ()
-    older_problems = [older for older in baseline_findings if older.severity > Severity.INFO]
-    if older_problems:
-        nothing_new = (
-            f"No new problem{_since(report)}; {_older_findings_text(len(older_problems))}{muted_words(report)}"
-        )
-        worst = max(older.severity for older in older_problems)
-        return Verdict(". ".join([nothing_new, *doubts]), worst, proven=False)
+    bad_verdict = (
+        _verdict_on_problems(report, severity, doubts)
+        or _verdict_on_incomplete_run(report, severity, doubts)
+        or _verdict_on_older_problems(report, doubts)
+    )
+    if bad_verdict is not None:
+        return bad_verdict
 
     # the commands `probe` and `verify` have verdicts of their own
     if report.overview.probe is not None:
@@ -224,6 +209,43 @@ def counted_verdict(report: Report) -> Verdict:
     if report.overview.verified is not None and not report.findings:
         return _verified_verdict(report, report.overview.verified, doubts)
     return _verdict_without_problems(report, severity, doubts)
+
+
+def _verdict_on_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict | None:
+    """Return the verdict that counts a report's problems, followed by the ``doubts``; ``None`` if it has only notes."""
+    problems = [problem for problem in problems_of(report, verbose=True) if not problem.is_note]
+    if not problems:
+        return None
+    problem_counts = f"{_problem_words(problems, report)}{muted_words(report)}"
+    return Verdict(". ".join([problem_counts, *doubts]), severity, proven=False)
+
+
+def _verdict_on_incomplete_run(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict | None:
+    """Return the verdict if a repair is incomplete, no node was read, or no check ran; otherwise ``None``."""
+    is_repair_incomplete = report.differences or report.pending_restart
+    if is_repair_incomplete:
+        sentences = doubts
+    elif not any(node.sources for node in report.nodes):
+        sentences = ["Could not connect to any node", *doubts]
+    elif not report.results:
+        sentences = ["No check ran", *doubts]
+    else:
+        return None
+    return Verdict(". ".join(sentences), severity, proven=False)
+
+
+def _verdict_on_older_problems(report: Report, doubts: list[str]) -> Verdict | None:
+    """Return the verdict "No new problem" if problems of an earlier report persist; otherwise ``None``.
+
+    A run that compares with an earlier report keeps the findings of both apart from its new ones, in ``since.still``.
+    """
+    older_findings = report.since.still if report.since else ()
+    older_problems = [older for older in older_findings if older.severity > Severity.INFO]
+    if not older_problems:
+        return None
+    nothing_new = f"No new problem{_since(report)}; {_older_findings_text(len(older_problems))}{muted_words(report)}"
+    worst = max(older.severity for older in older_problems)
+    return Verdict(". ".join([nothing_new, *doubts]), worst, proven=False)
 
 
 def _verdict_without_problems(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
@@ -235,10 +257,7 @@ def _verdict_without_problems(report: Report, severity: Severity | None, doubts:
     notes = f", {plural(len(report.findings), 'note')}" if report.findings else ""
     ending = f"{notes}{muted_words(report)}"
     if report.timeouts:
-        incomplete = f"{timeout_words(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
-        already_stated = {timeout_words(report), skipped_words(report)}
-        other_doubts = [doubt for doubt in doubts if doubt not in already_stated]
-        return Verdict(". ".join([f"{incomplete}{ending}", *other_doubts]), severity, proven=False)
+        return Verdict(_timed_out_text(report, ending, doubts), severity, proven=False)
     if not doubts:
         optional_count = len(_optional_checks(report))
         skipped = f", {optional_count} skipped" if optional_count else ""
@@ -248,6 +267,17 @@ def _verdict_without_problems(report: Report, severity: Severity | None, doubts:
     if limit:
         return Verdict(f"Healthy as seen {limit}: {counts(report.applicable, 'check')}{ending}", severity, proven=True)
     return _doubtful_verdict(report, severity, doubts)
+
+
+def _timed_out_text(report: Report, ending: str, doubts: list[str]) -> str:
+    """Say that a timeout has left the diagnosis incomplete, and add the ``doubts`` that this sentence does not cover.
+
+    ``ending`` closes the first sentence, with the numbers of notes and muted findings.
+    """
+    incomplete = f"{timeout_words(report)}, so the diagnosis is incomplete: {counts(report.applicable, 'check')}"
+    already_stated = {timeout_words(report), skipped_words(report)}
+    other_doubts = [doubt for doubt in doubts if doubt not in already_stated]
+    return ". ".join([f"{incomplete}{ending}", *other_doubts])
 
 
 def _doubtful_verdict(report: Report, severity: Severity | None, doubts: list[str]) -> Verdict:
@@ -334,27 +364,34 @@ def _nodes_by_access_problem(report: Report) -> dict[str, dict[str, None]]:
     A sentence ends with advice on getting the access, unless the report already suggests a command for that.
     """
     denied_places = _denied_places(report)
-    was_login_accepted = any("nats" in node.sources for node in report.nodes)
-    has_identity_fault = any(area_of(reported.code) == "Identity" for reported in report.findings)
-    is_rejection_fault_of_cluster = was_login_accepted or has_identity_fault
     offers_better_access = report.next_command and not report.next_reads_nodes
-
     nodes_by_problem: dict[str, dict[str, None]] = {}
-    for gap in _all_gaps(report):
-        missing = gap.missing
-        if missing.reason not in _ACCESS_ADVICE or gap.node is None:
-            continue  # it is not about the access to a node
-        was_login_rejected = missing.reason in _REJECTED
-        blames_credentials = was_login_rejected or missing.reason is Reason.NOT_SYSTEM_ACCOUNT
-        if blames_credentials and is_rejection_fault_of_cluster:
-            continue  # other credentials would not help
+    for node, reason, missing in _denied_accesses(report):
         # without the address, all nodes that reject the credentials share one sentence
-        where = "" if was_login_rejected else denied_places.get((gap.node, missing.reason), missing.where)
-        problem = sentence(missing.reason, where, missing.detail, missing.name)
+        where = "" if reason in _REJECTED else denied_places.get((node, reason), missing.where)
+        problem = sentence(reason, where, missing.detail, missing.name)
         if not offers_better_access:
-            problem += _ACCESS_ADVICE[missing.reason]
-        nodes_by_problem.setdefault(problem, {})[gap.node] = None
+            problem += _ACCESS_ADVICE[reason]
+        nodes_by_problem.setdefault(problem, {})[node] = None
     return nodes_by_problem
+
+
+def _denied_accesses(report: Report) -> Iterator[tuple[str, Reason, Missing]]:
+    """Yield the node, the reason and the missing evidence of each denial that better access could overcome."""
+    would_other_credentials_fail = _is_rejection_fault_of_cluster(report)
+    for gap in _all_gaps(report):
+        reason = gap.missing.reason
+        if reason not in _ACCESS_ADVICE or gap.node is None:
+            continue  # the gap is not about the access to a node
+        blames_credentials = reason in _REJECTED or reason is Reason.NOT_SYSTEM_ACCOUNT
+        if not (blames_credentials and would_other_credentials_fail):
+            yield gap.node, reason, gap.missing
+
+
+def _is_rejection_fault_of_cluster(report: Report) -> bool:
+    """Tell whether the cluster is to blame for a rejected login: a node accepted it, or an identity check failed."""
+    was_login_accepted = any("nats" in node.sources for node in report.nodes)
+    return was_login_accepted or any(area_of(reported.code) == "Identity" for reported in report.findings)
 
 
 def _denied_places(report: Report) -> dict[tuple[str, Reason], str]:
@@ -407,31 +444,40 @@ _ACCESS_ADVICE: Final = {
 
 def footer(report: Report, *, verbose: bool) -> tuple[Notice, ...]:
     """Return all notices at the end of a report: failures of the run, mutes, what was read, and what was skipped."""
-    lines = [
-        Notice("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
-        for result in report.results_of(Status.CRASHED)
-    ]
-    if report.is_interrupted:
-        lines.append(Notice("Interrupted", "the report is incomplete", loud=True))
-    lines += [Notice("Unusable", one_line(problem), loud=True) for problem in report.problems]
-    lines += _baseline_notices(report)
-    lines += mute_lines(report)
-    lines += [Notice("Threshold", text) for text in threshold_words(report)]
-    lines += _evidence_notices(report)
-    lines += [Notice("Unfinished", one_line(command.text), loud=True) for command in report.unfinished]
-    lines += [Notice("Differs", one_line(text), loud=True) for text in report.differences]
+    return (
+        *_failure_notices(report),
+        *_baseline_notices(report),
+        *mute_lines(report),
+        *(Notice("Threshold", text) for text in threshold_words(report)),
+        *_evidence_notices(report),
+        *(Notice("Unfinished", one_line(command.text), loud=True) for command in report.unfinished),
+        *(Notice("Differs", one_line(text), loud=True) for text in report.differences),
+        *_coverage_notices(report, verbose=verbose),
+    )
 
+
+def _failure_notices(report: Report) -> Iterator[Notice]:
+    """Yield the notices on what went wrong in the run itself: crashed checks, an interruption, and unusable input."""
+    for result in report.results_of(Status.CRASHED):
+        yield Notice("CRASHED", f"{_check_label(result)}: {one_line(result.reason)}", loud=True)
+    if report.is_interrupted:
+        yield Notice("Interrupted", "the report is incomplete", loud=True)
+    for problem in report.problems:
+        yield Notice("Unusable", one_line(problem), loud=True)
+
+
+def _coverage_notices(report: Report, *, verbose: bool) -> Iterator[Notice]:
+    """Yield the notices on the checks that lacked evidence, and then on the evidence that each node lacks."""
     skipped = skipped_checks(report)
     # these found a fault, but also lacked some evidence
     incomplete = [result for result in report.results_of(Status.FAILED) if result.reason]
-    lines += _notices_by_reason("Skipped", skipped)
-    lines += _notices_by_reason("Incomplete", incomplete)
-    lines += _notices_by_reason("Optional", _optional_checks(report))
-    lines += _masking_notices(report)
+    yield from _notices_by_reason("Skipped", skipped)
+    yield from _notices_by_reason("Incomplete", incomplete)
+    yield from _notices_by_reason("Optional", _optional_checks(report))
+    yield from _masking_notices(report)
     # only a verbose report repeats for each node what the reasons of checks already state
     stated_reasons = "" if verbose else "\n".join(result.reason for result in (*skipped, *incomplete))
-    lines += missing_lines(report.nodes, stated_reasons)
-    return tuple(lines)
+    yield from missing_lines(report.nodes, stated_reasons)
 
 
 def _evidence_notices(report: Report) -> Iterator[Notice]:
@@ -556,37 +602,48 @@ def _coverage_doubts(report: Report) -> list[str]:
 def skipped_words(report: Report) -> str:
     """Return one sentence, without its full stop, on how many checks were skipped and why.
 
-    The reason is omitted if another line of the report states it, or offers the command that removes it. Optional
-    checks are counted, but never give the reason. A skipped check can have passed on the nodes that it could read.
+    Optional checks are counted, but never give the reason.
     """
     skipped = skipped_checks(report)
     if not skipped:
         return "Some evidence is missing"
-    down = down_nodes(report)
     needed = [result for result in skipped if not is_optional(result)]
-    is_only_for_down_nodes = all(is_skipped_for(result, down) for result in needed)
-    if needed and is_only_for_down_nodes:
+    if not needed:
+        return f"{plural(len(skipped), 'check')} skipped"
+    down = down_nodes(report)
+    if all(is_skipped_for(result, down) for result in needed):
         verb = "is" if len(down) == 1 else "are"
         return f"{plural(len(needed), 'check')} skipped because {listing(sorted(down), 3)} {verb} down"
+    return _skipped_without_reason(report, skipped, needed) or _skipped_with_reason(len(skipped), needed)
 
-    is_explained_elsewhere = bool(report.next_command or access_problems(report))
+
+def _skipped_without_reason(report: Report, skipped: tuple[CheckResult, ...], needed: list[CheckResult]) -> str:
+    """Return only the numbers of the ``skipped`` checks; an empty string if the reason should be stated too.
+
+    The reason is left out if none of the ``needed`` (not optional) checks has one, or if another line of the report
+    states it. If some checks have passed on a part of the nodes, a suggested command also counts as such a line.
+    """
+    has_access_problems = bool(access_problems(report))
     passed_on_some_nodes = any(result.passed_on for result in skipped)
-    if needed and is_explained_elsewhere and passed_on_some_nodes:
-        return counts(skipped, "check")  # only numbers, with the partly passed checks apart from the skipped ones
-
-    count_text = f"{plural(len(skipped), 'check')} skipped"
+    if passed_on_some_nodes and (has_access_problems or report.next_command):
+        return counts(skipped, "check")  # this counts the partly passed checks apart from the skipped ones
     is_reason_known = any(result.gaps for result in needed)
-    is_reason_on_other_line = report.timeouts or access_problems(report)
-    if is_reason_on_other_line or not is_reason_known:
-        return count_text
+    if has_access_problems or report.timeouts or not is_reason_known:
+        return f"{plural(len(skipped), 'check')} skipped"
+    return ""
 
+
+def _skipped_with_reason(skipped_count: int, needed: list[CheckResult]) -> str:
+    """Return how many checks were skipped, with the main reason among the ``needed`` (not optional) ones.
+
+    If most checks have passed on the nodes that they could read, the text names the other nodes instead.
+    """
     partly_passed = [result for result in needed if result.passed_on]
-    have_most_partly_passed = 2 * len(partly_passed) > len(skipped)
-    if have_most_partly_passed:
-        fully_skipped_count = len(skipped) - len(partly_passed)
+    if 2 * len(partly_passed) > skipped_count:
+        fully_skipped_count = skipped_count - len(partly_passed)
         return _uncovered_nodes_text(partly_passed, fully_skipped_count)
-    lead = "; main reason" if len(skipped) > 1 else ""
-    return f"{count_text}{lead}: {main_reason(needed)}"
+    lead = "; main reason" if skipped_count > 1 else ""
+    return f"{plural(skipped_count, 'check')} skipped{lead}: {main_reason(needed)}"
 
 
 def _uncovered_nodes_text(partly_passed: list[CheckResult], other_skipped_count: int) -> str:

@@ -52,20 +52,29 @@ def access_page(cluster: Cluster, report: Report, checks: tuple[Check, ...], *, 
     lines += ["", *_table(cluster), *_reasons(cluster, columns)]
 
     skipped_codes = {result.code for result in report.applicable if result.status is Status.SKIPPED}
-    runnable_count = len(report.applicable) - len(skipped_codes)
+    skipped_checks = [check for check in checks if check.code in skipped_codes]
+    lines += ["", _runnable_summary(report, len(skipped_codes))]
+    lines += _skipped_lines(cluster, skipped_checks, columns)
+    return ascii_only("\n".join(lines)) + "\n"
+
+
+def _runnable_summary(report: Report, skipped_count: int) -> str:
+    """Return the sentence on how many checks can run on all nodes, and how many more on some of them."""
+    runnable_count = len(report.applicable) - skipped_count
     summary = f"{runnable_count} of {plural(len(report.applicable), 'check')} can run"
     if partly_runnable_count := sum(bool(result.passed_on) for result in report.applicable):
         summary += f", and {partly_runnable_count} more on some nodes"
-    lines += ["", summary]
+    return summary
 
-    skipped_checks = [check for check in checks if check.code in skipped_codes]
-    # A hint says what would let these checks run. One such as "--creds FILE" or "a second --creds" needs a verb.
+
+def _skipped_lines(cluster: Cluster, skipped_checks: list[Check], columns: int) -> Iterator[str]:
+    """Yield the codes of the skipped checks in groups, each followed by a hint on what would let them run."""
     for hint, codes in _codes_by_hint(cluster, skipped_checks):
+        # a hint such as "--creds FILE" or "a second --creds" needs a verb
         names_option_or_command = hint.startswith(("-", "a ", "`"))
         advice = f"use {with_doctor_commands(hint)}" if names_option_or_command else hint
-        lines += _wrap_indented(f"skipped: {' '.join(codes)}", columns, 2)
-        lines += _wrap_indented(advice, columns, 4)
-    return ascii_only("\n".join(lines)) + "\n"
+        yield from _wrap_indented(f"skipped: {' '.join(codes)}", columns, 2)
+        yield from _wrap_indented(advice, columns, 4)
 
 
 def _table(cluster: Cluster) -> list[str]:

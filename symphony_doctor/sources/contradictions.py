@@ -65,18 +65,24 @@ def contradictions(observations: Iterable[Observation]) -> Contradictions:
     leaders = _disputed_leaders(servers)
     restarted = _restarted_servers(servers) | _half_started_servers(servers, files, probes)
     accounts = _accounts_missing_on_disk(servers, files)
-    ids = {
+    has_changed = any(map(_names_several_leaders, leaders.values())) or bool(restarted or accounts)
+    # If a server has timed out, a second sample costs another timeout. Only a sure change is worth that.
+    worth_waiting = has_changed or not any(map(_has_timed_out, servers))
+    return Contradictions(leaders, restarted, accounts, _unlinked_pairs(servers), _ids_by_name(servers), worth_waiting)
+
+
+def _has_timed_out(answers: ServerAnswers) -> bool:
+    """Tell whether the request for a server's general state has timed out."""
+    return isinstance(answers.server, Missing) and answers.server.state is State.TIMED_OUT
+
+
+def _ids_by_name(servers: Iterable[ServerAnswers]) -> dict[str, str]:
+    """Return the id of each server that has reported its state, by the server's name."""
+    return {
         answers.server_name or "": answers.server.value.server_id
         for answers in servers
         if isinstance(answers.server, Seen)
     }
-    has_changed = any(map(_names_several_leaders, leaders.values())) or bool(restarted or accounts)
-    has_timeout = any(
-        isinstance(answers.server, Missing) and answers.server.state is State.TIMED_OUT for answers in servers
-    )
-    # a second sample would cost another timeout, which missing leaders or routes alone do not justify
-    worth_waiting = has_changed or not has_timeout
-    return Contradictions(leaders, restarted, accounts, _unlinked_pairs(servers), ids, worth_waiting)
 
 
 def drop_contradictions(first: Contradictions, again: Iterable[Observation]) -> tuple[Observation, ...]:
@@ -131,19 +137,24 @@ def _restarting_servers(first: Contradictions, second: Contradictions) -> set[st
 def _without_duplicate_servers(observations: Sequence[Observation], restarted: set[str]) -> Iterator[Observation]:
     """Yield the observations, except responses that would make a ``restarted`` server appear as two nodes.
 
-    One server id is chosen for each name, preferably that of a response with a node directory. Responses with another
-    id are dropped, unless they have a node directory too.
+    Such a server has responded with two ids, and one of them is chosen. Responses with the other id are dropped,
+    unless they belong to a node directory.
     """
-    servers = [seen for seen in observations if isinstance(seen, ServerAnswers) and seen.server_name in restarted]
-    servers.sort(key=lambda answers: (answers.directory is not None, answers.address, answers.server_id or ""))
-    # the last response of each name wins
-    chosen_ids = {answers.server_name: answers.server_id for answers in servers}
+    chosen_ids = _choose_ids(observations, restarted)
     for observation in observations:
         if isinstance(observation, ServerAnswers) and observation.directory is None:
             chosen_id = chosen_ids.get(observation.server_name, observation.server_id)
             if observation.server_id != chosen_id:
                 continue
         yield observation
+
+
+def _choose_ids(observations: Iterable[Observation], names: set[str]) -> dict[str | None, str | None]:
+    """Choose one id for each of the servers ``names``, preferably from a response that belongs to a node directory."""
+    servers = [seen for seen in observations if isinstance(seen, ServerAnswers) and seen.server_name in names]
+    servers.sort(key=lambda answers: (answers.directory is not None, answers.address, answers.server_id or ""))
+    # the last response of each name wins
+    return {answers.server_name: answers.server_id for answers in servers}
 
 
 def _without_unstable_probe(probe: RouteProbe, restarting: set[str]) -> RouteProbe:
@@ -206,25 +217,30 @@ def _leader_reports(answers: Iterable[ServerAnswers]) -> Iterator[tuple[_RaftGro
 def _restarted_servers(servers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
     """Return the servers that restarted during the sample, by name, each with the ids that it has reported.
 
-    A server gets a new id at each start, so several ids show a restart. A server that answered one request, and was
-    gone at a later one, gets an empty id as its second.
+    A server gets a new id at each start, so several ids under one name show a restart.
     """
     ids_by_name: dict[str, set[str]] = {}
     for answers in servers:
-        if answers.server_name is None:
-            continue
-        ids = ids_by_name.setdefault(answers.server_name, set())
-        if isinstance(answers.server, Seen):
-            ids.add(answers.server.value.server_id)
-            if any(_is_gone(response) for response in (answers.routes, answers.jetstream, answers.health)):
-                ids.add("")
-        if isinstance(answers.greeting, Seen):
-            ids.add(answers.greeting.value.server_id)
-            if _is_gone(answers.server):
-                ids.add("")
-        if isinstance(answers.ping, Seen):
-            ids.add(answers.ping.value.server_id)
+        if answers.server_name is not None:
+            ids_by_name.setdefault(answers.server_name, set()).update(_reported_ids(answers))
     return {name: frozenset(ids) for name, ids in ids_by_name.items() if len(ids) > 1}
+
+
+def _reported_ids(answers: ServerAnswers) -> Iterator[str]:
+    """Yield the server id in each response of a server.
+
+    If the server answered one request and was gone at a later one, also yield an empty id, so that it has two.
+    """
+    if isinstance(answers.server, Seen):
+        yield answers.server.value.server_id
+        if any(_is_gone(response) for response in (answers.routes, answers.jetstream, answers.health)):
+            yield ""
+    if isinstance(answers.greeting, Seen):
+        yield answers.greeting.value.server_id
+        if _is_gone(answers.server):
+            yield ""
+    if isinstance(answers.ping, Seen):
+        yield answers.ping.value.server_id
 
 
 def _unlinked_pairs(servers: Iterable[ServerAnswers]) -> frozenset[tuple[str, str]]:
@@ -248,18 +264,24 @@ def _half_started_servers(
     The result maps each name to the server ids that were seen under it. More than one id means a restart. So an
     empty id is added to the real one, and the caller treats the server as restarted.
     """
-    name_by_directory = {node.directory: node.server_name for node in files}
-    refusing_names = set()
-    for server in answers:
-        is_refused = isinstance(server.greeting, Missing) and server.greeting.reason is Reason.REFUSED
-        if is_refused and server.directory in name_by_directory:
-            refusing_names.add(name_by_directory[server.directory])
+    refusing_names = _servers_refusing_clients(answers, files)
     greetings = [probe.answer.value for probe in probes if isinstance(probe.answer, Seen)]
     return {
         greeting.server_name: frozenset({"", greeting.server_id})
         for greeting in greetings
         if greeting.server_name in refusing_names
     }
+
+
+def _servers_refusing_clients(answers: Iterable[ServerAnswers], files: Iterable[NodeFiles]) -> set[str | None]:
+    """Return the names of the servers whose client port refused the connection. The names come from their files."""
+    name_by_directory = {node.directory: node.server_name for node in files}
+    names = set()
+    for server in answers:
+        is_refused = isinstance(server.greeting, Missing) and server.greeting.reason is Reason.REFUSED
+        if is_refused and server.directory in name_by_directory:
+            names.add(name_by_directory[server.directory])
+    return names
 
 
 def _is_gone(response: object) -> bool:
@@ -271,15 +293,20 @@ def _is_gone(response: object) -> bool:
 def _accounts_missing_on_disk(
     answers: Iterable[ServerAnswers], files: Iterable[NodeFiles]
 ) -> dict[str, frozenset[str]]:
-    """Return the accounts in a resolver's list that were not in its directory, by directory."""
-    listed_by_directory = {
-        server.directory: server.resolver_accounts.value
-        for server in answers
-        if server.directory is not None and isinstance(server.resolver_accounts, Seen)
-    }
+    """Return, by node directory, the accounts that the server's resolver lists and that have no JWT file there."""
+    listed_by_directory = _resolver_accounts_by_directory(answers)
     missing_by_directory = {}
     for node in files:
         if node.directory in listed_by_directory and isinstance(node.account_files, Seen):
             on_disk = {file.account for file in node.account_files.value}
             missing_by_directory[node.directory] = listed_by_directory[node.directory] - on_disk
     return {directory: accounts for directory, accounts in missing_by_directory.items() if accounts}
+
+
+def _resolver_accounts_by_directory(answers: Iterable[ServerAnswers]) -> dict[str, frozenset[str]]:
+    """Return the accounts that each server's resolver lists, for the servers whose node directory is known."""
+    return {
+        server.directory: server.resolver_accounts.value
+        for server in answers
+        if server.directory is not None and isinstance(server.resolver_accounts, Seen)
+    }

@@ -85,6 +85,31 @@ def _readable_configs(files: Iterable[NodeFiles]) -> list[NatsConfig]:
     return [node.nats_config.value for node in files if isinstance(node.nats_config, Seen)]
 
 
+def _client_port_of_first(configs: Sequence[NatsConfig]) -> list[int]:
+    """Return the client port in the first configuration, as a list that is empty if there is none."""
+    return [config.client.port for config in configs[:1] if config.client is not None]
+
+
+def _advertised_client_port(greeting: RouteGreeting) -> list[int]:
+    """Return the client port of the server that sent a route greeting, as a list that is empty if it names none.
+
+    The greeting can list the addresses of several servers. The first is the server's own.
+    """
+    addresses = filter(None, map(route_address, greeting.connect_urls))
+    ports = [port for _, port in addresses]
+    return ports[:1]
+
+
+def _ui_port_by_client_port(files: Iterable[NodeFiles]) -> dict[int, int]:
+    """Return the UI port that goes with each client port, on the nodes whose two configuration files were read."""
+    ui_ports = {}
+    for node in files:
+        client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
+        if client is not None and isinstance(node.symphony_config, Seen):
+            ui_ports[client.port] = node.symphony_config.value.ui_port or DEFAULT_UI_PORT
+    return ui_ports
+
+
 def _has_only_plain_routes(configs: Sequence[NatsConfig]) -> bool:
     """Tell whether the nodes are clustered without TLS. Symphony applies the TLS of the client port to routes too."""
     clusters = [config.cluster for config in configs if config.cluster is not None]
@@ -257,6 +282,10 @@ class _Network:
         origins = self._origins_of_route(host, port)
         results = await asyncio.gather(*map(probe_from, origins))
         probes = {origin: probe for origin, probe in zip(origins, results, strict=True) if probe is not None}
+        return self._record_route_probes(probes)
+
+    def _record_route_probes(self, probes: dict[str, RouteProbe]) -> RouteGreeting | None:
+        """Record the ``probes`` of one route address, which are by the node of origin. Return any greeting."""
         greetings = [probe.answer.value for probe in probes.values() if isinstance(probe.answer, Seen)]
         if not greetings:
             # the route fails from everywhere, so the failures need not name a node
@@ -289,7 +318,7 @@ class _Network:
             return  # the address is in the container network of a node that is already known
         # if this route is being probed already, that task is reused
         probe = self._tasks.begin(("route", (host, port)), self._probe_route(host, port))
-        guessed_ports = [config.client.port for config in self._configs[:1] if config.client is not None]
+        guessed_ports = _client_port_of_first(self._configs)
         done, _ = await asyncio.wait({probe}, timeout=brief(self._request.seconds))
         has_greeted = bool(done) and probe.result() is not None
         if not has_greeted and host not in LOOPBACK_HOSTS:
@@ -300,9 +329,7 @@ class _Network:
         greeting = await asyncio.shield(probe)  # the probe is shared, so cancelling this search must not cancel it
         if greeting is None:
             return
-        advertised = filter(None, map(route_address, greeting.connect_urls))
-        advertised_ports = [client_port for _, client_port in advertised]
-        for client_port in advertised_ports[:1] or guessed_ports:  # the first advertised address is the server's own
+        for client_port in _advertised_client_port(greeting) or guessed_ports:
             self._finder.follow(Address(host, client_port), greeting.server_id)
 
     def _follow_advertised(self, addresses: Iterable[Address]) -> None:
@@ -352,11 +379,7 @@ class _Network:
 
         A server with the same client port as a known node probably has the same UI port too.
         """
-        ui_port_by_client_port = {}
-        for node in self._files:
-            client = node.nats_config.value.client if isinstance(node.nats_config, Seen) else None
-            if client is not None and isinstance(node.symphony_config, Seen):
-                ui_port_by_client_port[client.port] = node.symphony_config.value.ui_port or DEFAULT_UI_PORT
+        ui_port_by_client_port = _ui_port_by_client_port(self._files)
         servers_with_given_ui = {ui.client for ui in self._request.uis}
         async for server, _ in self._finder.servers():
             host, client_port = route_address(server.address) or ("", 0)

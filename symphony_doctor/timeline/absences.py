@@ -115,18 +115,26 @@ class Witnesses:
         A closed route gives the exact time. But a host that loses its power closes no connection, so an earlier
         election for one of the node's streams gives an estimate.
         """
-        # `self.closed` has the closed routes in the peers' logs, sorted by time
-        first = bisect_right(self.closed, after, key=_CLOSED_AT)
-        last = bisect_right(self.closed, before, key=_CLOSED_AT)
-        closing_times = (entry.at for peer, entry in self.closed[first:last] if self._is_loss(node, peer, entry))
-        closed_at = next(closing_times, None)
-        elections = self.elections_in(after + _SOONEST_ELECTION, min(before, closed_at or before))
-        replaced_at = next((election.at for election in elections if election.former_leader == node), None)
+        closed_at = self._first_closed_route_to(node, after, before)
+        replaced_at = self._first_election_replacing(node, after + _SOONEST_ELECTION, min(before, closed_at or before))
         # if the route stayed open for longer than a dead one can, the election had another reason
         if replaced_at is not None and (closed_at is None or closed_at - replaced_at < _STALE):
             # the node was gone already while its followers waited for its heartbeats
             return NoticedLoss(max(after, replaced_at - _FIRST_ELECTION), is_estimated=True)
         return None if closed_at is None else NoticedLoss(closed_at, is_estimated=False)
+
+    def _first_closed_route_to(self, node: str, after: float, before: float) -> float | None:
+        """Return when a peer first lost its route to ``node`` within a period; ``None`` if none did."""
+        # `self.closed` has the closed routes in the peers' logs, sorted by time
+        first = bisect_right(self.closed, after, key=_CLOSED_AT)
+        last = bisect_right(self.closed, before, key=_CLOSED_AT)
+        closing_times = (entry.at for peer, entry in self.closed[first:last] if self._is_loss(node, peer, entry))
+        return next(closing_times, None)
+
+    def _first_election_replacing(self, node: str, after: float, before: float) -> float | None:
+        """Return when a stream that ``node`` led first elected another leader within a period; ``None`` if none did."""
+        times = (election.at for election in self.elections_in(after, before) if election.former_leader == node)
+        return next(times, None)
 
     def _is_loss(self, node: str, logging_node: str, entry: HistoryEntry) -> bool:
         """Tell whether a closed route in the log of another node can mean that ``node`` was gone.
@@ -158,8 +166,9 @@ def _stream_elections(histories: Sequence[NodeHistory]) -> list[StreamElection]:
 def _servers_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
     """Return the name of the server at each remote host that routes lead to, where that is unambiguous.
 
-    A log line about a route, or a running server's list of routes, can name it. Otherwise it is found by elimination:
-    a server logs routes only to other hosts, so it is the only server whose own log lacks that host.
+    A log line about a route can state the name, and so can a running server's list of routes. Otherwise the name is
+    found by elimination, because a server has no route to itself. If node1 and node2 both log routes to 10.0.0.3,
+    and node3 does not, that host is node3.
     """
     names_by_host: defaultdict[str, set[str]] = defaultdict(set)
     logged_by: defaultdict[str, set[str]] = defaultdict(set)
@@ -174,12 +183,15 @@ def _servers_by_host(histories: Sequence[NodeHistory]) -> dict[str, str]:
     all_servers = {history.node.peer_name for history in histories}
     server_by_host = {}
     for host, names in names_by_host.items():
-        is_loopback = host.startswith("127.") or host == "::1"
         stated_names = names - {""}
         candidates = stated_names or (all_servers - logged_by[host])
-        if not is_loopback and len(candidates) == 1:
-            (server_by_host[host],) = candidates
+        if not _is_loopback(host) and len(candidates) == 1:
+            server_by_host[host] = candidates.pop()
     return server_by_host
+
+
+def _is_loopback(host: str) -> bool:
+    return host.startswith("127.") or host == "::1"
 
 
 def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence]:
@@ -191,35 +203,64 @@ def down_periods(history: NodeHistory, peer_logs: Witnesses) -> Iterator[Absence
     """
     if history.lane.covered is None:
         return  # the node has no log with times
-    kernel_kills = [entry.at for entry in history.of(EntryKind.KERNEL_KILL)]
-    pending_end: Event | None = None  # the end from which the server has not returned yet
-    last_alive_at: float | None = None
-    last_start_at: float | None = None
-    for entry in history.entries:
-        is_from_server = entry.kind not in OF_HOST  # systemd or the kernel can have logged the others
-        if entry.kind in _ENDS:
-            # of several lines about one end, the first counts
-            pending_end = pending_end or _logged_end(history.name, entry, kernel_kills)
-        elif entry.kind is EntryKind.STARTED:
-            is_same_start_again = last_start_at is not None and entry.at - last_start_at < _SAME_MOMENT / 10
-            if pending_end is None and last_alive_at is not None and not is_same_start_again:
-                # the server ran before, and starts without having logged an end
-                pending_end = _unlogged_end(history.name, peer_logs, kernel_kills, last_alive_at, entry.at)
-            last_start_at = entry.at
-        elif entry.kind is EntryKind.READY and pending_end is not None:
-            yield Absence(pending_end, entry.at)
-            pending_end = None
-        elif pending_end is not None and is_from_server and _is_outlived(pending_end, entry, last_start_at):
-            pending_end = None  # the server went on, so that fatal line was not its end
-        if is_from_server:
-            last_alive_at = max(entry.until, last_alive_at or 0.0)
-
-    # the server may also have been killed after its last line
     log_begin, log_end = history.lane.covered
-    pending_end = pending_end or _unlogged_last_end(history, peer_logs, kernel_kills, last_alive_at or log_begin)
+    tracker = _EndTracker(history, peer_logs)
+    yield from tracker.finished_absences()
+    last_end = tracker.last_end(log_begin)
+    if last_end is None:
+        return
     # a server that has disabled JetStream still runs, but is absent from all Raft groups
-    if pending_end is not None and (pending_end.kind is EventKind.JETSTREAM_DISABLED or not history.node.is_up):
-        yield Absence(pending_end, max(log_end, pending_end.at), is_open=True)
+    if last_end.kind is EventKind.JETSTREAM_DISABLED or not history.node.is_up:
+        yield Absence(last_end, max(log_end, last_end.at), is_open=True)
+
+
+class _EndTracker:
+    """A reader of one node's log that remembers whether the server has ended, and has not been ready since."""
+
+    def __init__(self, history: NodeHistory, peer_logs: Witnesses) -> None:
+        self._history = history
+        self._peer_logs = peer_logs
+        self._kernel_kills = [entry.at for entry in history.of(EntryKind.KERNEL_KILL)]
+        self._pending_end: Event | None = None  # the end from which the server has not returned yet
+        self._last_alive_at: float | None = None
+        self._last_start_at: float | None = None
+
+    def finished_absences(self) -> Iterator[Absence]:
+        """Read the whole log, and yield each period from an end of the server until it was ready again."""
+        for entry in self._history.entries:
+            is_from_server = entry.kind not in OF_HOST  # systemd or the kernel can have logged the others
+            if entry.kind in _ENDS:
+                self._note_end(entry)
+            elif entry.kind is EntryKind.STARTED:
+                self._note_start(entry.at)
+            elif self._pending_end is not None:
+                if entry.kind is EntryKind.READY:
+                    yield Absence(self._pending_end, entry.at)
+                    self._pending_end = None
+                elif is_from_server and _is_outlived(self._pending_end, entry, self._last_start_at):
+                    self._pending_end = None  # the server went on, so that fatal line was not its end
+            if is_from_server:
+                self._last_alive_at = max(entry.until, self._last_alive_at or 0.0)
+
+    def _note_end(self, entry: HistoryEntry) -> None:
+        """Record a logged end of the server. Of several lines about one end, the first counts."""
+        self._pending_end = self._pending_end or _logged_end(self._history.name, entry, self._kernel_kills)
+
+    def _note_start(self, started_at: float) -> None:
+        """Record a start. If the server ran before and has logged no end, it was killed in between."""
+        is_same_start_again = self._last_start_at is not None and started_at - self._last_start_at < _SAME_MOMENT / 10
+        if self._pending_end is None and self._last_alive_at is not None and not is_same_start_again:
+            self._pending_end = _unlogged_end(
+                self._history.name, self._peer_logs, self._kernel_kills, self._last_alive_at, started_at
+            )
+        self._last_start_at = started_at
+
+    def last_end(self, log_begin: float) -> Event | None:
+        """Return the end from which the server has not returned. It may be a kill after the last line of its log."""
+        last_alive_at = self._last_alive_at or log_begin
+        return self._pending_end or _unlogged_last_end(
+            self._history, self._peer_logs, self._kernel_kills, last_alive_at
+        )
 
 
 def _unlogged_last_end(
@@ -277,17 +318,25 @@ def unlogged_periods(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> 
         if entry.at <= absent_until.get(node, 0.0):
             continue  # another closed route has shown this absence already
         reopened_at = peer_logs.reopened_at(peer, entry)
-        # a peer that has stopped cannot see when the node came back
-        ends_of_peer = end_times[peer]
-        next_end = min(bisect_right(ends_of_peer, entry.at - _SAME_MOMENT), len(ends_of_peer) - 1)
-        observed_until = ends_of_peer[next_end]
-        until = observed_until if reopened_at is None else min(reopened_at, observed_until)
-        *peer_stop_times, _log_end = ends_of_peer
-        lasts_to_end_of_log = reopened_at is None and observed_until not in peer_stop_times
-        is_more_than_an_instant = until - entry.at > _SAME_MOMENT / 10
-        if is_more_than_an_instant or lasts_to_end_of_log:
+        until = _end_of_observed_absence(entry.at, reopened_at, end_times[peer])
+        if until is not None:
             absent_until[node] = until
             yield Absence(Event(entry.at, EventKind.LEFT, node, peer), until, is_open=until != reopened_at)
+
+
+def _end_of_observed_absence(closed_at: float, reopened_at: float | None, ends_of_peer: list[float]) -> float | None:
+    """Return until when a peer saw a node absent, after their route closed; ``None`` if that was only an instant.
+
+    ``ends_of_peer`` are the times at which the peer's own server ended, followed by the end of its log. A peer that
+    has stopped cannot see the node come back, so the absence lasts at most until the next of these times.
+    """
+    *stop_times, log_end = ends_of_peer
+    next_end = bisect_right(ends_of_peer, closed_at - _SAME_MOMENT)
+    observed_until = stop_times[next_end] if next_end < len(stop_times) else log_end
+    if reopened_at is None and observed_until not in stop_times:
+        return observed_until  # the route is still closed at the end of the log, which counts however short it is
+    until = observed_until if reopened_at is None else min(reopened_at, observed_until)
+    return until if until - closed_at > _SAME_MOMENT / 10 else None
 
 
 def _end_times(history: NodeHistory) -> list[float]:

@@ -331,12 +331,7 @@ class LogDigest:
         """Find the services and the first timestamp in the first lines, even if these lines state nothing else."""
         if self._first_at is not None and self._services:
             return
-        # take only whole lines: a truncated JSON line has no readable service name
-        first_lines, _, _ = data[:_MAX_SEARCHED_BYTES].rpartition(b"\n")
-        if not first_lines:
-            first_lines, _, _ = data[:MAX_LINE].partition(b"\n")
-        # data without any line still registers a service, through one empty line
-        for raw in first_lines.splitlines()[:_MAX_SEARCHED_LINES] or [b""]:
+        for raw in _first_lines(data):
             line = read_line(raw, self._clock)
             if self._first_at is None:
                 self._first_at = line.at
@@ -431,20 +426,31 @@ class LogDigest:
         """
         # None while the server has not left its cluster; empty if it has, but the lines of that start are unknown
         first_start_alone = service.first_alone
-        if not service.runs_alone and first_start_alone is None:
-            return
-        # among the lines of several servers, those of one start cannot be identified
-        this_start = last_start(data, ready_offset) if len(self._services) == 1 else None
         if service.runs_alone:
             if first_start_alone is None:
-                service.first_alone = this_start or b""
+                service.first_alone = self._lines_of_start(data, ready_offset) or b""
             return
-
-        service.first_alone = None  # the server is back in its cluster
+        service.first_alone = None  # the server is in its cluster
+        if not first_start_alone:
+            return
+        this_start = self._lines_of_start(data, ready_offset)
         # a new meta group knows none of the streams, whenever they were created
-        if not first_start_alone or this_start is None or service.new_meta_group:
+        if this_start is None or service.new_meta_group:
             return
         new_streams = sorted(stored_streams(this_start) - stored_streams(first_start_alone))
+        self._record_streams_made_alone(service, new_streams, logged_at, where)
+
+    def _lines_of_start(self, data: bytes, ready_offset: int) -> bytes | None:
+        """Return the lines from a server's start to its line "Server is ready"; ``None`` if they are unknown.
+
+        In a log that mixes several servers, the lines of one start cannot be identified.
+        """
+        return last_start(data, ready_offset) if len(self._services) == 1 else None
+
+    def _record_streams_made_alone(
+        self, service: _ServiceState, new_streams: list[str], logged_at: float | None, where: str
+    ) -> None:
+        """Record a deletion for each stream that a server created without its cluster, up to a maximum number."""
         for stream in new_streams[: _MAX_STREAMS_MADE_ALONE - len(service.made_alone)]:
             name = self._shown_text(stream)
             text = f"'{name}' was created while the server ran without its cluster"
@@ -790,13 +796,9 @@ def _note_setup(service: _ServiceState, statement: Statement) -> None:
         case LineKind.RESOLVER:
             _note_resolver(service, statement.about)
         case LineKind.STORE:
-            # JetStream starts; in a cluster, a line on the meta group follows
+            # JetStream starts. The server counts as alone until a line about its meta group follows.
             service.runs_alone = True
-            # the latest store comes last
-            service.stores.pop(statement.about, None)
-            service.stores[statement.about] = None
-            if len(service.stores) > _MAX_STORES:
-                _drop_oldest(service.stores)
+            _note_store(service, statement.about)
         case LineKind.NEW_META_GROUP:
             service.new_meta_group = True
             service.runs_alone = False
@@ -805,3 +807,22 @@ def _note_setup(service: _ServiceState, statement: Statement) -> None:
             service.runs_alone = False
         case _:
             pass
+
+
+def _note_store(service: _ServiceState, directory: str) -> None:
+    """Record a store directory as the latest one of a service, and forget the oldest if there are too many."""
+    service.stores.pop(directory, None)
+    service.stores[directory] = None
+    if len(service.stores) > _MAX_STORES:
+        _drop_oldest(service.stores)
+
+
+def _first_lines(data: bytes) -> list[bytes]:
+    """Return the first whole lines of a log. A truncated JSON line would have no readable service name.
+
+    For data without any line, return one empty line, so that an empty log still has a service.
+    """
+    beginning, _, _ = data[:_MAX_SEARCHED_BYTES].rpartition(b"\n")
+    if not beginning:
+        beginning, _, _ = data[:MAX_LINE].partition(b"\n")
+    return beginning.splitlines()[:_MAX_SEARCHED_LINES] or [b""]

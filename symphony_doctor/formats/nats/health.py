@@ -52,13 +52,16 @@ def _unhealthy_leaves(value: object, path: tuple[str, ...], level: int) -> Itera
     elif isinstance(value, list):
         for index, part in enumerate(value):
             yield from _unhealthy_leaves(part, (*path, str(index)), level + 1)
-    elif isinstance(value, str):
-        is_healthy = value.strip().lower() in _HEALTHY_VALUES
-        is_information = bool(path) and path[-1] in _INFORMATIVE_KEYS
-        if not is_healthy and not is_information:
-            yield _Leaf(path, value)
+    elif isinstance(value, str) and not _is_harmless_text(value, path):
+        yield _Leaf(path, value)
     elif value is False:
         yield _Leaf(path, "false")
+
+
+def _is_harmless_text(text: str, path: tuple[str, ...]) -> bool:
+    """Tell whether a text in a health response says "healthy", or is under a key that only gives information."""
+    is_information = bool(path) and path[-1] in _INFORMATIVE_KEYS
+    return text.strip().lower() in _HEALTHY_VALUES or is_information
 
 
 _STATES: Final = lazy_pattern(

@@ -153,10 +153,7 @@ class MessageBlock:
             # only an impossible length ends a batch early
             has_invalid_length = end < len(self.data) and len(offsets) < _MAX_BATCH_RECORDS
             if has_invalid_length:
-                # after a wrong length, anything can look like a record: go back to the end of the last intact one
-                while offsets and offsets[-1] in damaged_offsets:
-                    end = offsets.pop()
-                    damaged_offsets.remove(end)
+                end = _drop_damaged_tail(offsets, damaged_offsets, end)
             for damaged_offset in sorted(damaged_offsets)[:_MAX_DAMAGED_RECORDS]:
                 self.damage.append(BlockDamage(self.number, damaged_offset, DamageKind.RECORD))
             records = zip(offsets, sequences, strict=False)  # `offsets` may have been shortened above
@@ -256,6 +253,17 @@ class MessageBlock:
     def _is_record(self, offset: int) -> bool:
         offsets, _, end = self._follow_lengths(offset, 1)
         return bool(offsets) and not self._damaged_offsets(offsets, end)
+
+
+def _drop_damaged_tail(offsets: list[int], damaged_offsets: set[int], end: int) -> int:
+    """Remove the damaged records at the end of a batch from both collections, and return the batch's new end.
+
+    After a wrong length, any bytes can look like a record. So only the records up to the last intact one are real.
+    """
+    while offsets and offsets[-1] in damaged_offsets:
+        end = offsets.pop()
+        damaged_offsets.remove(end)
+    return end
 
 
 def _is_wrong_header_length(length: int, body: bytes) -> bool:

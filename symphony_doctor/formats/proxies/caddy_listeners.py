@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from symphony_doctor.formats.proxies.caddy_tree import Line
 from symphony_doctor.formats.proxies.listeners import bind_address, host_names, plain_path
@@ -12,45 +13,64 @@ from symphony_doctor.model.load_balancer import ProxyListener
 def of_site(site: Line, options: Line, file: str, redact: Callable[[str], str]) -> Iterator[ProxyListener]:
     """Yield a listener for each address of a site block in a Caddyfile, on each host that it binds.
 
-    An address is such as ``example.com``, ``:8080`` or ``https://example.com:8443/path``. ``options`` is the block
-    of global options, which can change the default ports and the bound hosts.
+    ``options`` is the block of global options, which can change the default ports and the bound hosts.
+    """
+    bound_hosts = _bound_hosts(site, options)
+    certificate_files = tuple(map(redact, _certificate_files(site)))
+    expects_proxy_protocol = _expects_proxy_protocol(options)
+    for address in _site_addresses(site, options):
+        tls = _has_tls(address, site, options)
+        for host in bound_hosts:
+            yield ProxyListener(
+                f"{file}:{site.number}",
+                host,
+                address.port,
+                tls=tls,
+                names=host_names([address.name], redact),
+                takes_other_names=not address.name,
+                certificate_files=certificate_files if tls else (),
+                expects_proxy_protocol=expects_proxy_protocol,
+            )
+
+
+class _SiteAddress(NamedTuple):
+    """An address of a site block. The scheme and the host name can be empty."""
+
+    scheme: str
+    name: str
+    port: int | None
+
+
+def _site_addresses(site: Line, options: Line) -> Iterator[_SiteAddress]:
+    """Yield the addresses of a site block, such as ``example.com``, ``:8080`` or ``https://example.com:8443/path``.
+
+    An address without a port gets the default port of its scheme, which the global ``options`` can change.
     """
     http_port = _port(options, "http_port", 80)
     https_port = _port(options, "https_port", 443)
-    bound_hosts = _bound_hosts(site, options)
-    certificate_files = tuple(map(redact, _certificate_files(site)))
-    has_tls_directive = bool(site.named("tls"))
-    is_auto_https_off = any("off" in line.words for line in options.named("auto_https"))
-    expects_proxy_protocol = _expects_proxy_protocol(options)
     for written in " ".join(site.words).replace(",", " ").split():
         scheme, _, rest = written.rpartition("://")
         host_and_port, _, _ = rest.partition("/")
         address = bind_address(host_and_port or "*", http_port if scheme == "http" else https_port)
         is_snippet_or_named_route = written.startswith(("(", "&"))
-        if address is None or is_snippet_or_named_route:
-            continue
-        name, port = address
-        tls: bool | None
-        if scheme == "http" or port == http_port:
-            tls = False
-        elif scheme or has_tls_directive:
-            tls = True
-        elif name or port == https_port:
-            # Caddy's automatic HTTPS gives such an address TLS; if that is off, it is unknown (None)
-            tls = None if is_auto_https_off else True
-        else:
-            tls = False
-        for host in bound_hosts:
-            yield ProxyListener(
-                f"{file}:{site.number}",
-                host,
-                port,
-                tls=tls,
-                names=host_names([name], redact),
-                takes_other_names=not name,
-                certificate_files=certificate_files if tls else (),
-                expects_proxy_protocol=expects_proxy_protocol,
-            )
+        if address is not None and not is_snippet_or_named_route:
+            yield _SiteAddress(scheme, *address)
+
+
+def _has_tls(address: _SiteAddress, site: Line, options: Line) -> bool | None:
+    """Tell whether Caddy serves an address of a site with TLS; ``None`` if that is unknown.
+
+    The scheme, the HTTP port or a ``tls`` directive decide. Without them, Caddy's automatic HTTPS gives TLS to an
+    address with a host name or the HTTPS port. If the global ``options`` turn that off, the answer is unknown.
+    """
+    if address.scheme == "http" or address.port == _port(options, "http_port", 80):
+        return False
+    if address.scheme or site.named("tls"):
+        return True
+    if not address.name and address.port != _port(options, "https_port", 443):
+        return False
+    is_auto_https_off = any("off" in line.words for line in options.named("auto_https"))
+    return None if is_auto_https_off else True
 
 
 def _bound_hosts(site: Line, options: Line) -> list[str]:
@@ -107,10 +127,7 @@ def _path_of_named_matcher(matcher: str, site: Line, outer: str, redact: Callabl
     That is the path that the matcher tests, or else ``outer``, the path of the enclosing block. Return ``None`` if
     the site does not define the matcher, or if it tests anything but the path and the headers of the handshake.
     """
-    tests: list[Line] = []
-    for definition in site.named(matcher):
-        # a matcher has a block of tests, or one test in its own line
-        tests += definition.block or [Line(definition.words[1:], definition.number)]
+    tests = _tests_of_matcher(matcher, site)
     path = outer if tests else None
     for test in tests:
         is_handshake_test = test.name == "header" and test.first_argument.lower() in {"connection", "upgrade"}
@@ -119,6 +136,14 @@ def _path_of_named_matcher(matcher: str, site: Line, outer: str, redact: Callabl
         elif not is_handshake_test:
             return None
     return path
+
+
+def _tests_of_matcher(matcher: str, site: Line) -> list[Line]:
+    """Return the tests of a named matcher. Each definition has a block of tests, or one test in its own line."""
+    tests: list[Line] = []
+    for definition in site.named(matcher):
+        tests += definition.block or [Line(definition.words[1:], definition.number)]
+    return tests
 
 
 def _port(options: Line, name: str, default: int) -> int | None:

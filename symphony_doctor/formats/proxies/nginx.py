@@ -96,19 +96,9 @@ class _Reader:
     """Walks the tree once; pools are found by layer and name, single addresses by layer and address."""
 
     def __init__(self, tree: tuple[Directive, ...], redact: Redact) -> None:
-        """Sort the top-level directives into those of HTTP and those of the stream module.
-
-        A fragment (a file that is meant to be included in another) has directives outside both blocks. They count as
-        HTTP, except a ``server`` with a direct ``proxy_pass``, which only ``stream`` allows. An ``upstream`` of a
-        fragment can belong to either, so it is in both lists.
-        """
+        """Prepare to read the top-level directives of an nginx configuration. ``redact`` masks secrets in texts."""
         self.redact = redact
-        outside = [directive for directive in tree if directive.name not in {"http", "stream"}]
-        stream_servers = [server for server in outside if server.name == "server" and _child(server, "proxy_pass")]
-        upstreams = [directive for directive in outside if directive.name == "upstream"]
-        http_directives = [directive for directive in outside if directive not in stream_servers]
-        self.http = [*_children_of_all(tree, "http"), *http_directives]
-        self.stream = [*_children_of_all(tree, "stream"), *stream_servers, *upstreams]
+        self.http, self.stream = _split_into_http_and_stream(tree)
         self.maps = Maps(block for block in (*self.stream, *self.http) if block.name in {"map", "geo", "split_clients"})
         self.servers = Servers(self.http, redact)
         # the pools without their forwardings, by layer and by name or address
@@ -216,26 +206,32 @@ class _Reader:
 
         ``ip_hash`` and ``sticky`` always do that. ``hash`` does if its key is the same for all connections of a client.
         """
-        undecided: Missing | None = None
+        unknown: Missing | None = None
         for directive in block:
-            where = directive.where
             if directive.name == "ip_hash" or directive.name.startswith("sticky"):
-                # further arguments, and values after `=`, can be the signing key of a cookie
-                method = [argument.partition("=")[0] for argument in directive.arguments[:1]]
-                return Seen(self.redact(" ".join((directive.name, *method))), where)
+                return Seen(self._show_sticky(directive), directive.where)
             if directive.name == "hash" and directive.arguments:
-                key = directive.arguments[0]
-                # a key that is not made only of variables has a constant, which may be a secret, so it is masked
-                shown_key = self.redact(key if _KEY_OF_VARIABLES.fullmatch(key) else Unlisted(key))
-                is_same_for_client = is_of_the_client(key)  # None if that is unknown
+                shown = self._show_hash(directive)
+                is_same_for_client = is_of_the_client(directive.arguments[0])  # None if that is unknown
                 if is_same_for_client is None:
-                    undecided = _unknown(where, f"hash {shown_key}: whether the key stays the same for a client")
+                    unknown = _unknown(directive.where, f"{shown}: whether the key stays the same for a client")
                 elif is_same_for_client:
-                    return Seen(f"hash {shown_key}", where)
+                    return Seen(shown, directive.where)
                 else:
-                    why = f"hash {shown_key}, a different value for each connection"
-                    return Missing.of(Reason.NO_AFFINITY, where, why)
-        return undecided or _NO_AFFINITY
+                    why = f"{shown}, a different value for each connection"
+                    return Missing.of(Reason.NO_AFFINITY, directive.where, why)
+        return unknown or _NO_AFFINITY
+
+    def _show_sticky(self, directive: Directive) -> str:
+        """Return ``ip_hash``, or ``sticky`` with only its method: the rest can be the signing key of a cookie."""
+        method = [argument.partition("=")[0] for argument in directive.arguments[:1]]
+        return self.redact(" ".join((directive.name, *method)))
+
+    def _show_hash(self, directive: Directive) -> str:
+        """Return ``hash`` with its key. A key with more than variables is masked, because a constant may be secret."""
+        key = directive.arguments[0]
+        shown_key = self.redact(key if _KEY_OF_VARIABLES.fullmatch(key) else Unlisted(key))
+        return f"hash {shown_key}"
 
     def _missing_include_message(self, include: Directive) -> str:
         written = include.arguments[0]
@@ -263,15 +259,7 @@ class _Reader:
     def _read_http(self, block: Iterable[Directive], outer: _Scope) -> None:
         """Record each ``proxy_pass`` of an HTTP block and of its nested blocks, with the settings in effect there."""
         directives = tuple(block)
-        # The block inherits from `outer` what it does not set itself. `level` has the settings for a WebSocket
-        # handshake, and `values` the possible values of the variables.
-        scope = replace(
-            outer,
-            level=(outer.level or Level()).within(directives),
-            values=self._variables_within(outer.values, directives),
-            timeouts=nginx_inherited.timeouts_within(directives, _IDLE_TIMEOUTS[Layer.HTTP], outer.timeouts),
-            header_lines=nginx_inherited.policy_lines(directives, outer.header_lines),
-        )
+        scope = self._inherit_settings(outer, directives)
         for directive in directives:
             if directive.name == "server" and directive.block is not None:
                 listeners = self.servers.listeners(directive)
@@ -281,16 +269,36 @@ class _Reader:
                 why = self._missing_include_message(directive)
                 self.undecided.append(Missing.of(Reason.UNREADABLE, directive.where, why))
             elif directive.name in _WITHIN_LOCATION and directive.block is not None:
-                location = scope.location
-                if directive.name == "location":
-                    location = f"location {self.redact(' '.join(directive.arguments))}"
-                url_path = path_within(directive, scope.path, self.redact)
-                self._read_http(directive.block, replace(scope, location=location, path=url_path))
+                self._read_http(directive.block, self._enter_location(directive, scope))
             elif directive.name == "proxy_pass":
-                title = scope.location or "proxy_pass"
-                if scope.server:
-                    title += f" of server {self.redact(scope.server)}"
-                self._read_proxy_pass(directive, title, scope)
+                self._read_proxy_pass(directive, self._proxy_pass_title(scope), scope)
+
+    def _inherit_settings(self, outer: _Scope, directives: tuple[Directive, ...]) -> _Scope:
+        """Return the settings in effect in a block: its own ``directives``, and the rest from the ``outer`` block.
+
+        ``level`` has the settings for a WebSocket handshake, and ``values`` the possible values of the variables.
+        """
+        return replace(
+            outer,
+            level=(outer.level or Level()).within(directives),
+            values=self._variables_within(outer.values, directives),
+            timeouts=nginx_inherited.timeouts_within(directives, _IDLE_TIMEOUTS[Layer.HTTP], outer.timeouts),
+            header_lines=nginx_inherited.policy_lines(directives, outer.header_lines),
+        )
+
+    def _enter_location(self, directive: Directive, scope: _Scope) -> _Scope:
+        """Return the scope inside a ``location``, or inside a block within one, with its title and its URL path."""
+        location = scope.location
+        if directive.name == "location":
+            location = f"location {self.redact(' '.join(directive.arguments))}"
+        return replace(scope, location=location, path=path_within(directive, scope.path, self.redact))
+
+    def _proxy_pass_title(self, scope: _Scope) -> str:
+        """Return how a report names a ``proxy_pass``: by its location, and by its server if it is in one."""
+        title = scope.location or "proxy_pass"
+        if scope.server:
+            title += f" of server {self.redact(scope.server)}"
+        return title
 
     def _read_proxy_pass(self, directive: Directive, title: str, scope: _Scope) -> None:
         """Record a forwarding for each target that a ``proxy_pass`` can have, as a variable can have several values."""
@@ -359,6 +367,22 @@ class _Reader:
         pool = Pool(f"proxy_pass to {address}", where, named=False, servers=(server,), affinity=affinity, used_by=())
         name = target if host is None else f"{host}:{port}"
         return self.pools.setdefault((layer, name), pool)
+
+
+def _split_into_http_and_stream(tree: tuple[Directive, ...]) -> tuple[list[Directive], list[Directive]]:
+    """Return the top-level directives of HTTP, and those of the stream module.
+
+    A fragment (a file that is meant to be included in another) has directives outside both blocks. They count as
+    HTTP, except a ``server`` with a direct ``proxy_pass``, which only ``stream`` allows. An ``upstream`` of a
+    fragment can belong to either, so it is in both lists.
+    """
+    outside = [directive for directive in tree if directive.name not in {"http", "stream"}]
+    stream_servers = [server for server in outside if server.name == "server" and _child(server, "proxy_pass")]
+    upstreams = [directive for directive in outside if directive.name == "upstream"]
+    http_directives = [directive for directive in outside if directive not in stream_servers]
+    http = [*_children_of_all(tree, "http"), *http_directives]
+    stream = [*_children_of_all(tree, "stream"), *stream_servers, *upstreams]
+    return http, stream
 
 
 def _host_and_port(address: str, default_port: int | None) -> tuple[str | None, int | None]:

@@ -33,10 +33,8 @@ class Servers:
     def listeners(self, server: Directive) -> tuple[ProxyListener, ...]:
         """Return a listener for each TCP address of a ``server`` block."""
         block = server.block or ()
-        written_names: list[str] = []
-        for line in _named(block, "server_name"):
-            written_names += line.arguments
-        has_name_patterns = any(name.startswith(("~", "$")) or name.endswith("*") for name in written_names)
+        written_names = _server_names(block)
+        has_name_patterns = any(map(_is_name_pattern, written_names))
         has_ssl_directive = any(line.arguments == ("on",) for line in _named(block, "ssl"))
         files = self._certificate_files(block)
         listeners = []
@@ -61,6 +59,19 @@ class Servers:
         lines = _named(block, "ssl_certificate") or self.certificates
         values = [line.arguments[0] for line in lines if line.arguments]
         return [value for value in values if not re.search(r"\$|:", value)]
+
+
+def _server_names(block: Sequence[Directive]) -> list[str]:
+    """Return the names in all ``server_name`` lines of a server block, as they are written."""
+    names: list[str] = []
+    for line in _named(block, "server_name"):
+        names += line.arguments
+    return names
+
+
+def _is_name_pattern(name: str) -> bool:
+    """Tell whether a server name is a regular expression or a variable, or ends with a wildcard."""
+    return name.startswith(("~", "$")) or name.endswith("*")
 
 
 def _with_wildcards(names: Iterable[str]) -> Iterator[str]:

@@ -147,11 +147,7 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
     last_line = 1
     depth = 0
     try:
-        for token, line, is_quoted in tokens:
-            is_comment = token.startswith("#") and not is_quoted
-            if is_comment:
-                continue
-            delimiter = token if token in {";", "{", "}"} and not is_quoted else ""
+        for delimiter, line in _delimiters(tokens):
             if delimiter == "}" and is_in_statement:
                 raise FormatError(Position(path, line, 1), '";"', '"}"')
             if delimiter in {";", "{"} and not is_in_statement:
@@ -167,6 +163,15 @@ def _check_statements(tokens: Iterable[tuple[str, int, bool]], path: str) -> Non
         raise FormatError(place, "balanced braces", str(error.strerror)) from None
     if is_in_statement:
         raise FormatError(Position(path, last_line, 1), '";"', "the end of the file")
+
+
+def _delimiters(tokens: Iterable[tuple[str, int, bool]]) -> Iterator[tuple[str, int]]:
+    """Yield each token with its line: ``;`` and braces as themselves, and a word as an empty string. Skip comments."""
+    for token, line, is_quoted in tokens:
+        if is_quoted:
+            yield "", line
+        elif not token.startswith("#"):
+            yield (token if token in {";", "{", "}"} else ""), line
 
 
 @contextmanager

@@ -102,9 +102,8 @@ def name_kind(name: str) -> NameKind:
 def _classify(name: str) -> NameKind:
     """Return how strongly the name of a setting or a header suggests that its value is a secret.
 
-    A name that only describes a secret is harmless: by its last word (`password_file`), by its first (`max_tokens`),
-    or as an id (`token_id`). Otherwise the stronger hint counts, from its whole words or from stems within the
-    joined name.
+    A name that only describes a secret, such as `password_file`, is harmless. Any other name is searched in two
+    ways, and the stronger hint counts: word by word, and for stems within its joined words.
     """
     words = [word.lower() for word in _PARTS.findall(name)]
     if not words:
@@ -114,10 +113,14 @@ def _classify(name: str) -> NameKind:
         return NameKind.HEADER
     if joined in _COOKIES:
         return NameKind.COOKIE
-    is_description = len(words) > 1 and (words[-1] in _DESCRIPTIONS or words[0] in _QUALIFIERS or _is_id(words))
-    if is_description:
+    if _only_describes_secret(words):
         return NameKind.HARMLESS
     return max(_kind_by_words(words), _kind_by_stems(joined))
+
+
+def _only_describes_secret(words: list[str]) -> bool:
+    """Tell whether a name is about a secret without being one, as `password_file`, `max_tokens` and `token_id` are."""
+    return len(words) > 1 and (words[-1] in _DESCRIPTIONS or words[0] in _QUALIFIERS or _is_id(words))
 
 
 def _is_id(parts: list[str]) -> bool:

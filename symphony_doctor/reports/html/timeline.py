@@ -75,20 +75,11 @@ def timeline_of(report: Report) -> Timeline:
 
 
 def _event(moment: Moment, lane: int, now: float) -> Event:
-    """Return an event from a log as a row of the timeline's table, with its age at ``now``.
+    """Return an event from a log as a row of the timeline's table, with its age at ``now`` unless it is in the future.
 
-    ``lane`` is the index of its node. ``extent`` reads like ``12 lines until TIME, resolved``. A calm row
-    shows a harmless or resolved event.
+    ``lane`` is the index of its node. A calm row shows a harmless or resolved event.
     """
-    extent = plural(moment.count, "line") if moment.count else ""
-    age = ""
-    if moment.at is not None:
-        if moment.until is not None and moment.until > moment.at:
-            extent += f" until {clock(moment.until)}"
-        is_in_future = now < moment.at
-        age = "" if is_in_future else duration(now - moment.at)
-    if moment.is_over:
-        extent += ", resolved"
+    age = duration(now - moment.at) if moment.at is not None and moment.at <= now else ""
     return Event(
         time=clock(moment.at) or "unknown time",
         before=age,
@@ -96,7 +87,17 @@ def _event(moment: Moment, lane: int, now: float) -> Event:
         node=one_line(moment.node),
         what=MOMENT_WORDS[moment.kind],
         text=one_line(moment.text),
-        extent=extent,
+        extent=_extent(moment),
         where=one_line(moment.where),
         is_calm=moment.kind in _CALM or moment.is_over,
     )
+
+
+def _extent(moment: Moment) -> str:
+    """Return how often and how long an event was logged, such as ``12 lines until TIME, resolved``."""
+    extent = plural(moment.count, "line") if moment.count else ""
+    if moment.at is not None and moment.until is not None and moment.until > moment.at:
+        extent += f" until {clock(moment.until)}"
+    if moment.is_over:
+        extent += ", resolved"
+    return extent

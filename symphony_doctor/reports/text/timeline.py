@@ -84,24 +84,34 @@ def _with_unbroken_durations(words: str) -> str:
 
 
 def _add_episode(page: Page, episode: Episode, *, verbose: bool) -> None:
-    """Add the headline of an episode and its first events. Only -v lists all, and those of a harmless absence."""
-    if episode.outages:
-        style = "bold red"
-    elif episode.is_incident:
-        style = "bold yellow"
-    else:
-        style = ""
-    spans = [(f"{time_of_day(episode.at)}  ", ""), (_with_unbroken_durations(episode_words(episode)), style)]
+    """Add the headline of an episode, and its events. Those of a harmless absence are shown only with -v."""
+    headline = _with_unbroken_durations(episode_words(episode))
+    spans = [(f"{time_of_day(episode.at)}  ", ""), (headline, _headline_style(episode))]
     page.wrap(spans, hanging=_TIME_WIDTH, end=length_words(episode))
     is_harmless_absence = episode.absences and not episode.is_incident
-    if is_harmless_absence and not verbose:
-        return
+    if verbose or not is_harmless_absence:
+        _add_events(page, _events_below_headline(episode), verbose=verbose)
 
+
+def _headline_style(episode: Episode) -> str:
+    """Return red for an episode with an outage, yellow for any other incident, and no style for the rest."""
+    if episode.outages:
+        return "bold red"
+    return "bold yellow" if episode.is_incident else ""
+
+
+def _events_below_headline(episode: Episode) -> list[tuple[str, str]]:
+    """Return the time and the text of each event of an episode, without a first one that repeats the headline."""
     events = []
     for index, (time, text) in enumerate(event_lines(episode)):
         repeats_headline = index == 0 and text == cause_words(episode)
         if not repeats_headline:
             events.append((time, text))
+    return events
+
+
+def _add_events(page: Page, events: list[tuple[str, str]], *, verbose: bool) -> None:
+    """Add the first few events, each a time and a text, and a line that counts the others. With -v, add them all."""
     # a single further event takes no more room than the line that would count it
     shows_all = verbose or len(events) <= _MAX_EVENTS + 1
     shown = events if shows_all else events[:_MAX_EVENTS]

@@ -11,7 +11,7 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -139,17 +139,26 @@ def _find_project_files(
     Like Compose, use COMPOSE_FILE from the environment or from .env, else the nearest files in or above the
     directory ``working``. Without those, ask the Docker daemon for the files of the running ``project``.
     """
+    paths = _files_in_compose_variable(working, environment) or _nearest_compose_files(working)
+    if not paths:
+        search.note(f"{', '.join(NAMES)} in {working} and above")
+        paths = _files_of_running_project(search, project, docker)
+    return _with_variables(paths, environment) if paths else None
+
+
+def _files_in_compose_variable(working: Path, environment: Mapping[str, str]) -> tuple[Path, ...]:
+    """Return the files that COMPOSE_FILE lists, in the environment or else in the .env of the directory ``working``."""
     separator = environment.get("COMPOSE_PATH_SEPARATOR") or ":"
     file_list = environment.get("COMPOSE_FILE") or _env_file_templates(working).get("COMPOSE_FILE", "")
-    paths = tuple(working / part for part in file_list.split(separator) if part)
-    if paths:
-        return _with_variables(paths, environment)
+    return tuple(working / part for part in file_list.split(separator) if part)
+
+
+def _nearest_compose_files(working: Path) -> tuple[Path, ...]:
+    """Return the Compose files in the directory ``working``, or in the nearest directory above it that has any."""
     for folder in (working, *working.parents):
         if paths := _compose_files_in(folder):
-            return _with_variables(paths, environment)
-    search.note(f"{', '.join(NAMES)} in {working} and above")
-    paths = _files_of_running_project(search, project, docker)
-    return _with_variables(paths, environment) if paths else None
+            return paths
+    return ()
 
 
 def _files_of_running_project(search: Search, project: str, docker: Docker) -> tuple[Path, ...]:
@@ -256,18 +265,23 @@ def _merge_docker_output(output: bytes, parsed: compose_file.Project) -> compose
     if not from_docker.services:
         return None
     parsed_services = {service.name: service for service in parsed.services}
-    services = []
-    for service in from_docker.services:
-        # keep the variables as written: docker mixes in the doctor's environment and the content of env_file
-        written = parsed_services.get(service.name)
-        if written is None:
-            services.append(replace(service, environment=()))
-        else:
-            services.append(replace(service, environment=written.environment, env_files=written.env_files))
+    services = [_with_written_variables(service, parsed_services.get(service.name)) for service in from_docker.services]
     # docker leaves out the services of profiles that are not active
     active_names = {service.name for service in services}
     services += [service for service in parsed.services if service.name not in active_names]
     return replace(from_docker, services=tuple(services))
+
+
+def _with_written_variables(
+    from_docker: compose_file.Service, written: compose_file.Service | None
+) -> compose_file.Service:
+    """Return a service from docker's output with only the variables that are ``written`` in the Compose file.
+
+    Docker mixes in the doctor's own environment and the content of env_file.
+    """
+    if written is None:
+        return replace(from_docker, environment=())
+    return replace(from_docker, environment=written.environment, env_files=written.env_files)
 
 
 def _read_included(directory: Path, path: str) -> bytes | None:
@@ -346,8 +360,13 @@ def _nodes_of(locator: _MountLocator) -> Iterator[tuple[compose_file.Service, Fo
         if found is not None:
             origin = f"mounted by service {service.name} in {locator.files.paths[0]}"
             yield service, FoundNode(found.node, f"{found.why} {origin}")
-        elif SYMPHONY.search(service.name) or SYMPHONY.search(service.image):
+        elif _looks_like_symphony(service):
             _note_no_node(locator, containers[service.name])
+
+
+def _looks_like_symphony(service: compose_file.Service) -> bool:
+    """Tell whether the name or the image of a service mentions Symphony."""
+    return bool(SYMPHONY.search(service.name) or SYMPHONY.search(service.image))
 
 
 def _container_of(locator: _MountLocator, service: compose_file.Service) -> Container:
@@ -419,16 +438,14 @@ def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
 
     On the host, that file may have any name, and symphony.config may be elsewhere. The node then records both paths.
     """
-    config_mounts = (mount for mount in container.mounts if mount.target.name == "nats.config")
-    config_mount = next((mount for mount in config_mounts if _is_file(mount.source)), None)
+    config_mount = _mount_of_nats_config(container)
     if config_mount is None or config_mount.source is None:
         return None
     nats_config = config_mount.source
     container_directory = config_mount.target.parent
     # the path on this machine of the symphony.config that is beside nats.config in the container
     symphony_config = container.outside(str(container_directory / "symphony.config"), Path("/"))
-    directory_mounts = (mount for mount in container.mounts if mount.target == container_directory)
-    mounted_directory = next((mount.source for mount in directory_mounts if mount.source), None)
+    mounted_directory = _source_of_mount_at(container, container_directory)
 
     has_usual_layout = nats_config.name == "nats.config" and symphony_config == nats_config.parent / "symphony.config"
     if mounted_directory is None and has_usual_layout:
@@ -440,6 +457,18 @@ def _by_mounted_files(name: str, container: Container) -> NodeDirectory | None:
         mounted_config=nats_config,
         mounted_symphony=symphony_config if isinstance(symphony_config, Path) else None,
     )
+
+
+def _mount_of_nats_config(container: Container) -> Mounted | None:
+    """Return the first mount that puts a file of this machine into a container under the name nats.config."""
+    mounts = (mount for mount in container.mounts if mount.target.name == "nats.config" and _is_file(mount.source))
+    return next(mounts, None)
+
+
+def _source_of_mount_at(container: Container, target: PurePosixPath) -> Path | None:
+    """Return the path on this machine that is mounted exactly at ``target`` in a container, if there is one."""
+    sources = (mount.source for mount in container.mounts if mount.target == target and mount.source)
+    return next(sources, None)
 
 
 def _is_file(path: Path | None) -> bool:
@@ -478,12 +507,7 @@ def _candidate_directories(
     mounted_paths = [mount.source for mount in container.mounts if mount.source is not None]
     yield from ((path.parent, path.name) for path in mounted_paths if path.name in FILES)
 
-    variable_values = [*service.values, service.directory]  # the working directory is a candidate too
-    for file in service.env_files:
-        variable_values += _templates(locator, file).values()
-    in_command = directories_in([*service.words], base=service.directory or None)
-    in_variables = directories_in(variable_values, base=None)
-    for container_path in (*in_command, *in_variables):
+    for container_path in _directories_named_by(locator, service):
         host_path = container.outside(container_path, Path("/"))
         if isinstance(host_path, Path):  # otherwise no readable mount contains the path
             yield host_path, container_path
@@ -491,6 +515,16 @@ def _candidate_directories(
     yield from ((path, path.name) for path in mounted_paths)
     for path in mounted_paths:
         yield from ((path / name, f"{path.name}/{name}") for name in _USUAL_SUBDIRECTORIES)
+
+
+def _directories_named_by(locator: _MountLocator, service: compose_file.Service) -> list[str]:
+    """Return the directories in a container that a service names: in its command, variables and working directory."""
+    variable_values = [*service.values, service.directory]
+    for file in service.env_files:
+        variable_values += _templates(locator, file).values()
+    in_command = directories_in([*service.words], base=service.directory or None)
+    in_variables = directories_in(variable_values, base=None)
+    return [*in_command, *in_variables]
 
 
 def _describe_ports(container: Container) -> str:

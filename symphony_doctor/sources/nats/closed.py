@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Awaitable, Callable
+from datetime import datetime
 
 from msgspec.structs import replace
 
@@ -49,20 +50,9 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
     Such a host has a connection that ended before its login, or one that is not the doctor's and has lasted a while.
     ``first`` is the first page of closed connections. Return ``None`` if a further request fails.
     """
-    entries = [*(first.connections or ())]
-    stop_times = [entry.stop.timestamp() for entry in entries if entry.stop is not None]
-    covers_too_little_time = len(stop_times) >= FIRST_PAGE and max(stop_times) - min(stop_times) < _HISTORY_SECONDS
-    if covers_too_little_time:
-        second_page = await ask(
-            "earlier",
-            {"state": _STATE_CLOSED, "sort": "stop", "offset": FIRST_PAGE, "limit": _MAX_CONNECTIONS - FIRST_PAGE},
-        )
-        if isinstance(second_page, Missing):
-            return None
-        entries += second_page.value.connections or ()
-    # a connection that ends between the two requests moves others to the second page, so they can appear twice
-    entries_by_id = {entry.cid: entry for entry in entries}
-    closed_connections = connections(Connz(tuple(entries_by_id.values())))
+    closed_connections = await _closed_connections(ask, first)
+    if closed_connections is None:
+        return None
     suspect_hosts = {connection.host for connection in closed_connections if _may_show_fault(connection)}
     if not suspect_hosts:
         return ()
@@ -73,41 +63,74 @@ async def history(ask: Ask, first: Connz) -> tuple[ClientConnection, ...] | None
     return tuple(connection for connection in all_connections if connection.host in suspect_hosts)
 
 
+async def _closed_connections(ask: Ask, first: Connz) -> list[ClientConnection] | None:
+    """Return the closed connections of the ``first`` page, and of a second if needed; ``None`` if that one fails."""
+    entries = [*(first.connections or ())]
+    if _covers_too_little_time(entries):
+        second_page = await ask(
+            "earlier",
+            {"state": _STATE_CLOSED, "sort": "stop", "offset": FIRST_PAGE, "limit": _MAX_CONNECTIONS - FIRST_PAGE},
+        )
+        if isinstance(second_page, Missing):
+            return None
+        entries += second_page.value.connections or ()
+    # a connection that ends between the two requests moves others to the second page, so they can appear twice
+    entries_by_id = {entry.cid: entry for entry in entries}
+    return connections(Connz(tuple(entries_by_id.values())))
+
+
+def _covers_too_little_time(first_page: list[ConnzEntry]) -> bool:
+    """Tell whether the first page of closed connections is full, and all of them ended within a short time."""
+    stop_times = [entry.stop.timestamp() for entry in first_page if entry.stop is not None]
+    return len(stop_times) >= FIRST_PAGE and max(stop_times) - min(stop_times) < _HISTORY_SECONDS
+
+
 def _may_show_fault(connection: ClientConnection) -> bool:
     has_logged_in = bool(connection.program)
     return not has_logged_in or (connection.lifetime >= _LONG_SECONDS and not connection.is_doctor)
 
 
 def connections(connz: Connz) -> list[ClientConnection]:
-    """Convert the entries of CONNZ that are NATS or WebSocket clients, and have an address and times.
-
-    A client that never sent a CONNECT is omitted, unless it failed at TLS, used another protocol, or timed out.
-    """
+    """Convert the entries of CONNZ that are NATS or WebSocket clients, and have an address and times."""
     clients = []
     for entry in connz.connections or ():
-        end = entry.stop or connz.now
-        is_nats_client = _is_client(entry) and entry.type != "mqtt"
-        if not is_nats_client or not entry.ip or entry.start is None or end is None:
+        end = entry.stop or connz.now  # an open connection is measured until now
+        if not entry.ip or entry.start is None or end is None:
             continue
-        ending = Ending.NOT_NATS if entry.is_not_nats else _ENDINGS.get(entry.reason, Ending.OTHER)
-        has_failed_before_login = ending in {Ending.TLS, Ending.NOT_NATS, Ending.LOGIN_TIMEOUT}
-        if not (entry.has_connect or has_failed_before_login):
-            continue
-        last_activity = max(entry.last_activity or entry.start, entry.start)
-        clients.append(
-            ClientConnection(
-                host=entry.ip,
-                ending=ending,
-                started_at=entry.start.timestamp(),
-                lifetime=(end - entry.start).total_seconds(),
-                idle=(end - last_activity).total_seconds(),
-                is_websocket=entry.type == "websocket",
-                program=_short_hash(f"{entry.lang} {entry.name}") if entry.has_connect else 0,
-                user=_short_hash(entry.jwt) if entry.jwt else 0,
-                is_doctor=_is_doctor(entry),
-            )
-        )
+        if _is_nats_client(entry):
+            clients.append(_connection_of(entry, entry.start, end))
     return clients
+
+
+def _is_nats_client(entry: ConnzEntry) -> bool:
+    """Tell whether a connection is from a NATS or WebSocket client that has sent CONNECT, or has visibly failed before.
+
+    Such a failure is an error of TLS, the use of another protocol, or a timeout of the login.
+    """
+    if not _is_client(entry) or entry.type == "mqtt":
+        return False
+    return entry.has_connect or _ending_of(entry) in {Ending.TLS, Ending.NOT_NATS, Ending.LOGIN_TIMEOUT}
+
+
+def _ending_of(entry: ConnzEntry) -> Ending:
+    """Return how a connection has ended, or that it is still open."""
+    return Ending.NOT_NATS if entry.is_not_nats else _ENDINGS.get(entry.reason, Ending.OTHER)
+
+
+def _connection_of(entry: ConnzEntry, start: datetime, end: datetime) -> ClientConnection:
+    """Convert an entry of CONNZ that lasted from ``start`` to ``end``. Keep only hashes of its program and user."""
+    last_activity = max(entry.last_activity or start, start)
+    return ClientConnection(
+        host=entry.ip,
+        ending=_ending_of(entry),
+        started_at=start.timestamp(),
+        lifetime=(end - start).total_seconds(),
+        idle=(end - last_activity).total_seconds(),
+        is_websocket=entry.type == "websocket",
+        program=_short_hash(f"{entry.lang} {entry.name}") if entry.has_connect else 0,
+        user=_short_hash(entry.jwt) if entry.jwt else 0,
+        is_doctor=_is_doctor(entry),
+    )
 
 
 def _is_client(entry: ConnzEntry) -> bool:
@@ -131,16 +154,21 @@ def loads(
     """
     if any(isinstance(pages[name], Missing) for name in FIRST_REQUESTS):
         return None
+    return tuple(
+        _load_of(entry, read_token(entry.jwt), mask(entry.name))
+        for entry in _distinct_entries(pages)
+        if _is_slow_or_heavy(entry) and _is_client(entry) and not _is_doctor(entry)
+    )
+
+
+def _distinct_entries(pages: dict[str, Evidence[Connz]]) -> list[ConnzEntry]:
+    """Return the connections on the pages of CONNZ that can show a load, each only once."""
     entries_by_id: dict[int, ConnzEntry] = {}
     for name in ("earlier", *FIRST_REQUESTS):  # "earlier" is the optional second page of closed connections
         page = pages.get(name)
         if isinstance(page, Seen):
             entries_by_id |= {entry.cid: entry for entry in page.value.connections or ()}
-    return tuple(
-        _load_of(entry, read_token(entry.jwt), mask(entry.name))
-        for entry in entries_by_id.values()
-        if _is_slow_or_heavy(entry) and _is_client(entry) and not _is_doctor(entry)
-    )
+    return list(entries_by_id.values())
 
 
 def _is_slow_or_heavy(entry: ConnzEntry) -> bool:

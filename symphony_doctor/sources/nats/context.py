@@ -87,12 +87,9 @@ def read_nats_environment(
     a mix would not be valid. With ``who_is_given``, the command line has credentials, and those of both sources are
     ignored.
     """
-    from_variables = Settings(**{field: environment.get(name, "").strip() for field, name in _VARIABLES.items()})
+    from_variables = _settings_in_variables(environment)
     from_context = _read_saved_settings(context, environment, "NATS_CONTEXT") if context else Settings()
-    # the first of these that is set decides how to log in, as in the nats command line
-    credential_field = next(
-        (field for field in ("user", "creds", "nkey", "token") if getattr(from_variables, field)), ""
-    )
+    credential_field = _login_field(from_variables)
     merged = _merge_settings(
         from_variables, from_context, has_credential_variable=bool(credential_field), omits_credentials=who_is_given
     )
@@ -102,10 +99,21 @@ def read_nats_environment(
     credential_variable = _VARIABLES.get(credential_field, "")
     credentials_from = credential_variable or context_label
     servers_from = _VARIABLES["url"] if from_variables.url else context_label
-    has_tls_variable = from_variables.ca or from_variables.cert or from_variables.key
+    has_tls_variable = any((from_variables.ca, from_variables.cert, from_variables.key))
     tls_from = "NATS_CA, NATS_CERT or NATS_KEY" if has_tls_variable else context_label
     user_label = f"the user of {credential_variable}" if credential_variable else context_label
     return NatsEnvironment(_validate(merged, credentials_from, tls_from, user_label), servers_from, credentials_from)
+
+
+def _settings_in_variables(environment: Mapping[str, str]) -> Settings:
+    """Return the values of the ``NATS_*`` variables; an empty string for each that is not set."""
+    return Settings(**{field: environment.get(name, "").strip() for field, name in _VARIABLES.items()})
+
+
+def _login_field(settings: Settings) -> str:
+    """Return the name of the setting that decides how to log in, in the order of the nats command line; or no text."""
+    fields_in_use = (field for field in ("user", "creds", "nkey", "token") if getattr(settings, field))
+    return next(fields_in_use, "")
 
 
 def _merge_settings(

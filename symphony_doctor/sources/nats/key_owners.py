@@ -31,13 +31,17 @@ def connection_name(owner: str) -> str:
 
 
 def connected_owners(tokens: Iterable[Token], connz: Evidence[Connz]) -> tuple[tuple[str, bool | None], ...]:
-    """Return each temporary key in ``tokens``, and whether its owner is among the system clients in ``connz``.
+    """Return each temporary key in ``tokens``, and whether the doctor that added it is connected.
 
-    That is ``None`` if the owner is not listed, but ``connz`` has failed or has further pages.
+    ``connz`` lists the clients of the system account. If the request has failed or the list has further pages, a
+    doctor that is not listed may still be connected. The answer for its key is then ``None``.
     """
-    connections = (connz.value.connections or ()) if isinstance(connz, Seen) else ()
-    client_names = {connection.name for connection in connections}
-    is_complete = isinstance(connz, Seen) and connz.value.total <= len(connections)
+    client_names = set()
+    is_complete = False
+    if isinstance(connz, Seen):
+        connections = connz.value.connections or ()
+        client_names = {connection.name for connection in connections}
+        is_complete = connz.value.total <= len(connections)
     keys = []
     for token in tokens:
         for key, owner in token.temporary_keys:

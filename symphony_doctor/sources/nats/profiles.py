@@ -52,14 +52,12 @@ class Profiles(Struct):
     ) -> None:
         """Fetch the wanted Go profiles of one server (PROFILEZ), one at a time, and store each, or its failure.
 
-        A direct connection is preferred; otherwise the request goes through a route. ``answers`` are the server's
-        earlier responses. Each request may take ``seconds``, plus the time for which a CPU profile measures.
+        ``answers`` are the server's earlier responses. Each request may take ``seconds``, plus the time for which a
+        CPU profile measures.
         """
-        direct_connections = [connection for connection in connections if connection.server_id == server_id]
-        has_responded = any(isinstance(response, Seen) for response in _responses(answers))
-        if not direct_connections and not has_responded:
-            return  # a dead host would cost another timeout
-        connection = direct_connections[0] if direct_connections else connections[0]
+        connection = _choose_connection(server_id, answers, connections)
+        if connection is None:
+            return
         for file_name in self._wanted_profiles(answers):
             options = _OPTIONS[file_name]
             profiling_seconds = CPU_SECONDS if "duration" in options else 0
@@ -73,6 +71,19 @@ class Profiles(Struct):
         if self.is_asked:
             return tuple(_OPTIONS)
         return (GOROUTINES,) if _is_stalled(answers) else ()
+
+
+def _choose_connection(server_id: str, answers: ServerAnswers, connections: Sequence[Connection]) -> Connection | None:
+    """Return a direct connection to a server, or else another one, from which the request goes through a route.
+
+    Return ``None`` if there is no direct connection and the server has given no ``answers`` so far, because a dead
+    host would cost another timeout.
+    """
+    for connection in connections:
+        if connection.server_id == server_id:
+            return connection
+    has_responded = any(isinstance(response, Seen) for response in _responses(answers))
+    return connections[0] if has_responded else None
 
 
 def _responses(answers: ServerAnswers) -> tuple[Evidence[object], ...]:

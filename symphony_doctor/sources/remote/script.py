@@ -571,14 +571,22 @@ def _add_archived_files(facts: HostFacts, asked: set[str], data: bytes) -> None:
                 path = f"/{member.name.lstrip('/')}"
                 if path not in asked:
                     continue
-                file = archive.extractfile(member) if member.isreg() else None
-                hard_link_target = f"/{member.linkname.lstrip('/')}"
-                if file is not None and member.size <= FILE_LIMIT:
-                    facts.contents[path] = file.read()
-                    facts.written[path] = written_at
-                elif member.islnk() and hard_link_target in facts.contents:
-                    # one file under two names is sent once
-                    facts.contents[path] = facts.contents[hard_link_target]
+                content = _content_of(archive, member, facts)
+                if content is not None:
+                    facts.contents[path] = content
                     facts.written[path] = written_at
     except (tarfile.TarError, OSError, EOFError, ValueError, ArithmeticError, LookupError) as error:
         raise AnswerError(f"expected a tar archive: {error}") from None
+
+
+def _content_of(archive: tarfile.TarFile, member: tarfile.TarInfo, facts: HostFacts) -> bytes | None:
+    """Return the content of a file in an archive; ``None`` if it is too large, or not a regular file.
+
+    A file with two names is sent once. Its second name is a hard link, whose content is in ``facts`` already.
+    """
+    file = archive.extractfile(member) if member.isreg() else None
+    if file is not None and member.size <= FILE_LIMIT:
+        return file.read()
+    if member.islnk():
+        return facts.contents.get(f"/{member.linkname.lstrip('/')}")
+    return None

@@ -47,32 +47,52 @@ def connection_failure(host: RemoteHost, where: str, printed: bytes, status: int
 
 def _ssh_failure(text: str, host: SshHost, status: int | None) -> tuple[Reason, str]:
     """Recognize why ssh has failed from its error output and exit status. Return the reason, and advice."""
-    lower = text.lower()
-    command = host.command
-    if "identification has changed" in lower or "differs from the key for the ip" in lower:
+    output = text.lower()
+    if problem := _host_key_problem(output, host) or _login_problem(output, host):
+        return Reason.NO_CONNECTION, problem
+    if re.search("(?:connection|operation).* timed out", output):
+        return Reason.TIMED_OUT, f"while connecting. Try `{host.command} true`"
+    return Reason.NO_CONNECTION, _problem_after_login(output, host, status)
+
+
+def _host_key_problem(output: str, host: SshHost) -> str:
+    """Return advice if the lower-case ``output`` of ssh shows a changed or unknown host key; else an empty string."""
+    if "identification has changed" in output or "differs from the key for the ip" in output:
         name = f"[{host.host}]:{host.port}" if host.port else host.host
         problem = "the host key differs from known_hosts. The host was reinstalled, or it is a different machine"
         removal = shell_line("ssh-keygen", "-R", name)
-        advice = f"Find out which. Only then run `{removal}` and connect once with `{command}`"
-        return Reason.NO_CONNECTION, f"{problem}. {advice}"
-    if "host key verification failed" in lower or "host key is known" in lower:
-        return Reason.NO_CONNECTION, f"the host key is unknown. Connect once with `{command}` and compare the key"
-    if "permission denied (" in lower or "too many authentication failures" in lower:
+        advice = f"Find out which. Only then run `{removal}` and connect once with `{host.command}`"
+        return f"{problem}. {advice}"
+    if "host key verification failed" in output or "host key is known" in output:
+        return f"the host key is unknown. Connect once with `{host.command}` and compare the key"
+    return ""
+
+
+def _login_problem(output: str, host: SshHost) -> str:
+    """Return advice if the lower-case ``output`` of ssh shows why it could not log in; else an empty string."""
+    command = host.command
+    if "permission denied (" in output or "too many authentication failures" in output:
         advice = f"Set up an agent or IdentityFile in ~/.ssh/config, so that `{command} true` works without a prompt"
-        return Reason.NO_CONNECTION, f"SSH authentication failed. {advice}"
-    if "could not resolve hostname" in lower:
-        return Reason.NO_CONNECTION, "the host name does not resolve. Correct it, or add it to ~/.ssh/config"
-    if "connection refused" in lower:
-        return Reason.NO_CONNECTION, "the SSH port refuses connections. Start sshd, or add the port to the URL"
-    if re.search("(?:connection|operation).* timed out", lower):
-        return Reason.TIMED_OUT, f"while connecting. Try `{command} true`"
-    # a shell exits with 126 or 127 if it cannot run or find a program, and sudo with 1 if it refuses
-    if "sudo:" in lower or "sudoers" in lower or (host.sudo and status in {1, 126, 127}):
-        return Reason.NO_CONNECTION, sudo_obstacle(host, lower)
+        return f"SSH authentication failed. {advice}"
+    if "could not resolve hostname" in output:
+        return "the host name does not resolve. Correct it, or add it to ~/.ssh/config"
+    if "connection refused" in output:
+        return "the SSH port refuses connections. Start sshd, or add the port to the URL"
+    return ""
+
+
+def _problem_after_login(output: str, host: SshHost, status: int | None) -> str:
+    """Return advice on a session that ended because of sudo, a missing shell, or a lost connection.
+
+    ``output`` is in lower case. A shell exits with 126 or 127 if it cannot run or find a program, and sudo with 1 if
+    it refuses.
+    """
+    if "sudo:" in output or "sudoers" in output or (host.sudo and status in {1, 126, 127}):
+        return sudo_obstacle(host, output)
     if status in {126, 127}:
-        return Reason.NO_CONNECTION, "the user has no POSIX shell on this host. The doctor needs sh, tar and find"
+        return "the user has no POSIX shell on this host. The doctor needs sh, tar and find"
     status_text = "" if status is None else f" (ssh exit status {status})"
-    return Reason.NO_CONNECTION, f"the connection was lost{status_text}. Try `{command} true`"
+    return f"the connection was lost{status_text}. Try `{host.command} true`"
 
 
 LIMIT: Final = 256 * 1024 * 1024

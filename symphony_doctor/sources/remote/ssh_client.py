@@ -298,15 +298,26 @@ def _environment(user: SudoCaller | None, environment: Mapping[str, str]) -> dic
     doctor_variables = {**child_environment(environment), "SSH_ASKPASS_REQUIRE": "never"}
     if user is None:
         return doctor_variables
-    # sudo removes SSH_AUTH_SOCK and what a ProxyCommand needs, but its own process still has them
+    return {**doctor_variables, _EXPORTS: _export_command(_variables_of_caller(user))}
+
+
+def _variables_of_caller(user: SudoCaller) -> dict[str, str]:
+    """Return the environment that ssh needs to run as the user who called sudo.
+
+    Sudo removes SSH_AUTH_SOCK and the variables that a ProxyCommand needs. They are read from sudo's own process.
+    """
     process = sudo_process()
     variables = child_environment(process.environment) if process is not None else {}
     variables |= {"HOME": user.home, "USER": user.name, "LOGNAME": user.name, "SSH_ASKPASS_REQUIRE": "never"}
     variables.setdefault("SHELL", user.shell or "/bin/sh")
-    # only the variables that a shell can set
+    return variables
+
+
+def _export_command(variables: Mapping[str, str]) -> str:
+    """Return the shell command that exports some variables, without those that a shell cannot set."""
     names = [name for name in variables if name.isascii() and name.isidentifier() and name not in _SHELL_VARIABLES]
     assignments = [f"{name}={shlex.quote(variables[name])}" for name in names]
-    return {**doctor_variables, _EXPORTS: f"export {' '.join(assignments)}"}
+    return f"export {' '.join(assignments)}"
 
 
 async def _root_has_key(host: SshHost, environment: Mapping[str, str]) -> bool:
