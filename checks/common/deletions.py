@@ -32,7 +32,19 @@ def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
     A sign of a deletion is a JWT that a server lists as deleted in ACCOUNTZ, or a file ACCOUNT.jwt.deleted. A node has
     missed the deletion if it still has the JWT and no such sign.
     """
-    # by account: the newest deleted JWT, and where each node shows the deletion
+    deleted_tokens, signs_by_account = _index_deletions(cluster)
+    for key, token in sorted(deleted_tokens.items()):
+        signs = signs_by_account[key]
+        nodes_with_sign = tuple(node for node in cluster.nodes if node.name in signs)
+        nodes_with_jwt = _nodes_with_jwt(cluster, key)
+        deletion = Deletion(token, signs, nodes_with_sign, nodes_with_jwt)
+        is_obsolete = _is_reissued_or_expired(cluster, token)
+        if _is_missed(deletion, nodes_with_jwt) and not is_obsolete:
+            yield deletion
+
+
+def _index_deletions(cluster: Cluster) -> tuple[dict[str, Token], dict[str, dict[str, str]]]:
+    """Return two tables by account key: the newest deleted JWT, and the place where each node shows the deletion."""
     deleted_tokens: dict[str, Token] = {}
     signs_by_account: dict[str, dict[str, str]] = {}
     for node in cluster.nodes:
@@ -40,18 +52,22 @@ def partial_deletions(cluster: Cluster) -> Iterator[Deletion]:
             earlier_token = deleted_tokens.get(token.subject, token)
             deleted_tokens[token.subject] = max(token, earlier_token, key=lambda jwt: jwt.issued_at or 0)
             signs_by_account.setdefault(token.subject, {})[node.name] = where
-    for key, token in sorted(deleted_tokens.items()):
-        signs = signs_by_account[key]
-        nodes_with_sign = tuple(node for node in cluster.nodes if node.name in signs)
-        nodes_with_jwt = tuple(
-            node for node in cluster.nodes if isinstance(node.accounts, Seen) and key in node.accounts.value
-        )
-        deletion = Deletion(token, signs, nodes_with_sign, nodes_with_jwt)
-        account = cluster.account(key)
-        is_reissued = account is not None and (account.token.issued_at or 0) > (token.issued_at or 0)
-        is_expired = token.expires_at is not None and token.expires_at <= cluster.observed_at
-        if _is_missed(deletion, nodes_with_jwt) and not is_reissued and not is_expired:
-            yield deletion
+    return deleted_tokens, signs_by_account
+
+
+def _nodes_with_jwt(cluster: Cluster, account_key: str) -> tuple[Node, ...]:
+    """Return the nodes that are known to have the JWT of an account."""
+    return tuple(
+        node for node in cluster.nodes if isinstance(node.accounts, Seen) and account_key in node.accounts.value
+    )
+
+
+def _is_reissued_or_expired(cluster: Cluster, deleted_token: Token) -> bool:
+    """Tell whether a deleted JWT no longer matters, because its account has a newer JWT or because it has expired."""
+    account = cluster.account(deleted_token.subject)
+    is_reissued = account is not None and (account.token.issued_at or 0) > (deleted_token.issued_at or 0)
+    is_expired = deleted_token.expires_at is not None and deleted_token.expires_at <= cluster.observed_at
+    return is_reissued or is_expired
 
 
 def _is_missed(deletion: Deletion, nodes_with_jwt: tuple[Node, ...]) -> bool:

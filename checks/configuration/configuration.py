@@ -142,14 +142,24 @@ def _check_file(
             yield _unusable_file_finding(node, name, evidence.where, evidence.why)
         return
     config = evidence.value
-    if not isinstance(config, NatsConfig):
-        return  # symphony.config only needs to be parsed
-    # this is the first rule that nats-server checks at its start, and that the file breaks
+    # for symphony.config, it is enough that the file could be parsed
+    if isinstance(config, NatsConfig):
+        yield from _check_parsed_nats_config(cluster, node, name, config, evidence.where)
+
+
+def _check_parsed_nats_config(
+    cluster: Cluster, node: Node, name: str, config: NatsConfig, where: str
+) -> Iterator[Finding | Gap]:
+    """Yield the reason why nats-server would not start with a nats.config whose syntax is correct.
+
+    The reason is an invalid setting, or a certificate file that does not exist. ``name`` is the name of the file, and
+    ``where`` is its location.
+    """
     if problem := first_problem(node, config):
         yield _invalid_setting_finding(cluster, node, problem)
     elif node.is_down and (absent_files := missing_certificates(node)):
         reason = f"The certificate file {absent_files[0]} does not exist"
-        yield _unusable_file_finding(node, name, evidence.where, reason, is_parsed=True)
+        yield _unusable_file_finding(node, name, where, reason, is_parsed=True)
     elif config.unknown and not node.is_up:
         # the doctor cannot resolve a value, and only a running server would prove that it is valid
         yield Gap(node.name, config.unresolved)
@@ -168,22 +178,37 @@ def _invalid_setting_finding(cluster: Cluster, node: Node, problem: ConfigProble
 def _lacking_settings(cluster: Cluster, node: Node) -> str:
     """Name the settings that the node's nats.config lacks although every peer with an intact file has them.
 
-    The error in the file may only be a consequence of these. Return a list in words, which is empty if nothing lacks.
+    An error in the file may only be a consequence of such a missing setting. The result is a text for a message, such
+    as "cluster.name and websocket". It is empty if nothing is missing.
+    """
+    common_paths = _paths_that_all_peers_set(cluster, node)
+    if common_paths is None:
+        return ""
+    config = node.nats_config.get()
+    # the doctor cannot resolve every value, so a key that seems absent may be there after all
+    certainly_absent = (key for key in _absent_keys(config, common_paths) if config.lacking(key) is None)
+    return listing(certainly_absent, most=3)
+
+
+def _paths_that_all_peers_set(cluster: Cluster, node: Node) -> set[tuple[str, ...]] | None:
+    """Return the settings that every intact nats.config of the other nodes has; ``None`` if there is no such file.
+
+    Paths are cut to two levels, so cluster.tls.cert_file counts as ``("cluster", "tls")``.
     """
     paths_of_peers = []
     for _, peer_config in nats_models(cluster, node):
-        # only the top level, and the keys directly inside a block
         paths_of_peers.append({setting.path[:2] for setting in peer_config.settings})
-    if not paths_of_peers:
-        return ""
-    config = node.nats_config.get()
+    return set.intersection(*paths_of_peers) if paths_of_peers else None
+
+
+def _absent_keys(config: NatsConfig, expected_paths: set[tuple[str, ...]]) -> list[str]:
+    """Return the sorted, dotted keys of the expected settings that a file lacks.
+
+    If a whole block is missing, only the block is named. Items of lists, whose paths end with a number, are left out.
+    """
     present_paths = {setting.path for setting in config.settings}
-    absent_paths = {first_lacking(path, present_paths) for path in set.intersection(*paths_of_peers)}
-    # a path that ends with a number is an item of a list
-    absent_keys = sorted(".".join(path) for path in absent_paths if path and not path[-1].isdecimal())
-    # a key whose value the doctor cannot resolve may be there after all
-    certainly_absent = (key for key in absent_keys if config.lacking(key) is None)
-    return listing(certainly_absent, most=3)
+    absent_paths = {first_lacking(path, present_paths) for path in expected_paths}
+    return sorted(".".join(path) for path in absent_paths if path and not path[-1].isdecimal())
 
 
 def _is_unreadable_only_for_doctor(evidence: Missing) -> bool:
@@ -317,21 +342,38 @@ def jetstream_disabled(cluster: Cluster) -> Iterator[Finding | Gap]:
         enabled = enabled_by_node.get(node.name)
         if enabled is None or enabled.value:
             continue  # JetStream is on, or the gap is reported already
-        block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
-        is_on_in_file = block is not None and block.enabled
-        is_only_on_command_line = block is None and effective.option_for(node, "jetstream.enabled")
-        server_contradicts_file = is_on_in_file and node.is_up
-        # a reload can turn JetStream off if only an option of the command line has enabled it
-        if is_only_on_command_line and effective.was_reloaded(node):
+        is_on_in_file = _file_enables_jetstream(node)
+        if _has_lost_jetstream_in_reload(node):
             yield _off_after_reload_finding(node, enabled.where)
-        elif server_contradicts_file and is_written_since_start(cluster, node, "nats.config"):
-            yield _enabled_after_start_finding(node, enabled.where)
-        # the server has started with JetStream in its file, so it has turned it off by itself
-        elif server_contradicts_file:
-            yield _disabled_by_server_finding(node, enabled.where)
+        elif is_on_in_file and node.is_up:
+            yield _off_despite_file_finding(cluster, node, enabled.where)
         else:
-            model = _first_node_with_jetstream(cluster, enabled_by_node)
-            yield _jetstream_off_finding(node, enabled.where, model, is_on_in_file=is_on_in_file)
+            node_to_copy_from = _first_node_with_jetstream(cluster, enabled_by_node)
+            yield _jetstream_off_finding(node, enabled.where, node_to_copy_from, is_on_in_file=is_on_in_file)
+
+
+def _file_enables_jetstream(node: Node) -> bool:
+    """Tell whether the node's nats.config was read, and has a jetstream block that is not disabled."""
+    block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+    return block is not None and block.enabled
+
+
+def _has_lost_jetstream_in_reload(node: Node) -> bool:
+    """Tell whether only the command line enables JetStream, and the server has reloaded its configuration.
+
+    A reload can turn JetStream off when nats.config has no jetstream block.
+    """
+    block = node.nats_config.value.jetstream if isinstance(node.nats_config, Seen) else None
+    is_only_on_command_line = block is None and effective.option_for(node, "jetstream.enabled")
+    return bool(is_only_on_command_line and effective.was_reloaded(node))
+
+
+def _off_despite_file_finding(cluster: Cluster, node: Node, where: str) -> Finding:
+    """Return the finding for a server that runs without JetStream although its nats.config enables it."""
+    if is_written_since_start(cluster, node, "nats.config"):
+        return _enabled_after_start_finding(node, where)
+    # the file enabled JetStream when the server started, so the server must have turned it off by itself
+    return _disabled_by_server_finding(node, where)
 
 
 def _disabled_by_server_finding(node: Node, where: str) -> Finding:

@@ -15,6 +15,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
+    NatsConfig,
     Remedy,
     RequestEffect,
     Seen,
@@ -162,9 +163,7 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     # a value that the doctor cannot resolve is neither equal nor different
     unresolved = {}
     for name, config in configs.items():
-        unresolved[name] = tuple(
-            setting for setting in config.value.unknown if not _is_exempt_from_comparison(setting.path)
-        )
+        unresolved[name] = _unresolved_settings_to_compare(config.value)
         if unresolved[name]:
             yield Gap(name, config.value.unresolved)
 
@@ -178,6 +177,11 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
         # compare the remaining settings by what the running servers report
         compared_paths = frozenset(setting.path for setting in chain.from_iterable(settings.values()))
         yield from _running_drift(cluster, compared_paths)
+
+
+def _unresolved_settings_to_compare(config: NatsConfig) -> tuple[Setting, ...]:
+    """Return the settings of a file that must be equal on all nodes, but whose values the doctor cannot resolve."""
+    return tuple(setting for setting in config.unknown if not _is_exempt_from_comparison(setting.path))
 
 
 def _only_spells_out_default(difference: Difference) -> bool:
@@ -265,19 +269,24 @@ def _file_difference_finding(
 
 
 def _nodes_with_key_of_unknown_identity(cluster: Cluster, difference: Difference, settings: Settings) -> list[str]:
-    """Return the deviating nodes whose differing value is a seed or another key, and whose nats.config was not read.
+    """Return the nodes that differ from the others in a seed or another key, and whose nats.config was not read.
 
-    Such a key may belong to a separate identity, and an edit by hand would keep no copy of it.
+    Without nats.config, the identity of a node is unknown. Its key may belong to a separate identity, and an operator
+    who overwrites the key by hand would keep no copy of it.
     """
     names = []
     for node in cluster.nodes:
         was_read = isinstance(node.nats_config, Seen) or is_unusable(node.nats_config)
-        if node.name not in difference.odd or was_read:
-            continue
-        differing_settings = (setting for setting in settings.get(node.name, ()) if setting.path == difference.path)
-        if any(is_key(cluster, node.name, setting) for setting in differing_settings):
+        is_deviating = node.name in difference.odd
+        if is_deviating and not was_read and _differs_in_key(cluster, node.name, difference, settings):
             names.append(node.name)
     return names
+
+
+def _differs_in_key(cluster: Cluster, node_name: str, difference: Difference, settings: Settings) -> bool:
+    """Tell whether the value that a node has for the differing setting is a seed or another cryptographic key."""
+    differing_settings = (setting for setting in settings.get(node_name, ()) if setting.path == difference.path)
+    return any(is_key(cluster, node_name, setting) for setting in differing_settings)
 
 
 def _removes_key(cluster: Cluster, remedy: Remedy, settings: Settings) -> bool:

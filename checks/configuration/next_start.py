@@ -107,31 +107,44 @@ def _separation_finding(cluster: Cluster, node: Node, changed: tuple[SeparatingS
 
 
 def _restore_remedy(cluster: Cluster, node: Node, changed: SeparatingSetting) -> Remedy:
-    """Return the remedy that writes the former value, which the server still uses, back into nats.config.
+    """Return the remedy that undoes an edit of nats.config, by writing back the value that the server still uses.
 
-    The server reports a name or a directory in full. TLS and the identity must come from the file of another node that
-    has no such edit, or else from the operator.
+    The server reports names and directories in full, so these can be written back directly. It does not report its
+    TLS blocks and its identity in full. Those must be copied from another node, or else be supplied by the operator.
     """
     if changed.key == "jetstream.store_dir":
         return _restore_store_dir(cluster, node, changed.running)
     needs_other_file = changed.key in {*_IDENTITY, "cluster.tls", "tls"}
     if not needs_other_file:
         return restore_setting(node, changed.key, changed.running)
-    peers = [other for other in cluster.nodes if other is not node and isinstance(other.nats_config, Seen)]
-    # the server still runs with TLS, so the file has lost a tls block
-    if changed.running == "TLS":
-        # only a peer whose routes get their TLS from the same block has a block to copy
-        peers = [peer for peer in peers if route_tls_key(peer) == changed.key]
-        if not peers:
-            return restore_in_file(node, "the tls block", "the former value")
-    # the model is the first peer whose own file has no such edit
-    model = next((peer.name for peer in peers if not separating_settings(cluster, peer)), None)
+    peers = _peers_to_copy_from(cluster, node, changed)
+    has_lost_tls_block = changed.running == "TLS"
+    if has_lost_tls_block and not peers:
+        return restore_in_file(node, "the tls block", "the former value")
+    source = _first_unedited_peer(cluster, peers)
     if changed.key in _IDENTITY:
-        source_text = f"the values of {model}" if model else "the former values"
+        source_text = f"the values of {source}" if source else "the former values"
         return restore_in_file(node, "operator, system_account and resolver_preload", source_text)
-    if not model:
+    if not source:
         return restore_in_file(node, changed.key, "the former value", change=None)
-    return restore_in_file(node, changed.key, f"the value of {model}", SettingChange(changed.key, "copy", model))
+    return restore_in_file(node, changed.key, f"the value of {source}", SettingChange(changed.key, "copy", source))
+
+
+def _peers_to_copy_from(cluster: Cluster, node: Node, changed: SeparatingSetting) -> list[Node]:
+    """Return the other nodes whose nats.config was read, and may contain the value that ``node`` had before the edit.
+
+    If the file has lost a tls block, a peer is useful only if its routes get their TLS from that same block.
+    """
+    peers = [other for other in cluster.nodes if other is not node and isinstance(other.nats_config, Seen)]
+    has_lost_tls_block = changed.running == "TLS"
+    if has_lost_tls_block:
+        return [peer for peer in peers if route_tls_key(peer) == changed.key]
+    return peers
+
+
+def _first_unedited_peer(cluster: Cluster, peers: list[Node]) -> str | None:
+    """Return the name of the first peer whose nats.config has no edit that would separate it from the cluster."""
+    return next((peer.name for peer in peers if not separating_settings(cluster, peer)), None)
 
 
 def _restore_store_dir(cluster: Cluster, node: Node, directory_in_use: str) -> Remedy:

@@ -81,21 +81,30 @@ def setting_overridden(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _outlasts_restart(cluster: Cluster, node: Node, setting: effective.EffectiveSetting) -> bool:
-    """Tell whether a server has a value from outside its nats.config, and nothing shows that a restart drops it.
+    """Tell whether a server has a value from outside its nats.config, and will probably have it after a restart too.
 
-    Cases that CF016 and CF017 report about the systemd unit do not count.
+    If the systemd unit is wrong, edited or not in use, the result is false, because the checks of the unit (CF016 and
+    CF017) report those cases.
     """
     unit = unit_start(node)
     if setting.option is not None:
-        # an option of the command line stays, unless the unit lacks it or must be corrected anyway
+        # the value comes from an option of the command line, which stays unless the unit lacks it or needs a correction
         return unit is None or (setting.option in unit.declared.overrides and not unit_faults(cluster, node))
     # the unit was edited since the start, or the server was started by hand, so the next start may drop the value
     next_start_differs = unit is not None and (unit.is_edited or unit.outside_process is not None)
     if next_start_differs:
         return False
+    return _is_invisible_override(node, setting)
+
+
+def _is_invisible_override(node: Node, setting: effective.EffectiveSetting) -> bool:
+    """Tell whether a running value overrides nats.config, although no option of the command line is seen to set it.
+
+    The origin ``START`` proves that: the server has started with this very file, and still has another value.
+    """
     comes_from_start_command = setting.origin is effective.Origin.START
-    # these are the names of the server and of the cluster
-    if setting.key in _NAMES:
+    is_server_or_cluster_name = setting.key in _NAMES
+    if is_server_or_cluster_name:
         return comes_from_start_command
     # Routes do not count, because the server spells them in its own way. Neither do the operator, the system account
     # and TLS on the routes, which the checks of identities compare.
@@ -120,17 +129,26 @@ def _causes_faults(cluster: Cluster, node: Node, setting: effective.EffectiveSet
     peer_settings = _settings_of_peers(cluster, node, setting.key)
     peers_with_same_value = [name for name, other in peer_settings.items() if other.value == setting.value]
     if setting.key == effective.SERVER_NAME:
-        if not peers_with_same_value:
-            return False
-        # Of the nodes that share the name, this must be the one that had another name before. It is if its nats.config
-        # still has that former name, or if the stores, logs and routes single it out.
-        if setting.written is not None and setting.written.value == former_name(cluster, node.name):
-            return True
-        return renamed_nodes(cluster, setting.value, (node.name, *peers_with_same_value)) == [node.name]
+        return _has_taken_name_of_peer(cluster, node, setting, peers_with_same_value)
     if setting.key == effective.CLUSTER_NAME:
         peers_agree = len({other.value for other in peer_settings.values()}) == 1
         return peers_agree and not peers_with_same_value
     return setting.is_raised_in_file
+
+
+def _has_taken_name_of_peer(
+    cluster: Cluster, node: Node, server_name: effective.EffectiveSetting, peers_with_same_name: list[str]
+) -> bool:
+    """Tell whether a node shares its server name with a peer, and is the one of them that had another name before.
+
+    That is proven if its nats.config still contains its former name. It is also proven if the stores, logs and routes
+    show a former name for this node and for none of those peers.
+    """
+    if not peers_with_same_name:
+        return False
+    if server_name.written is not None and server_name.written.value == former_name(cluster, node.name):
+        return True
+    return renamed_nodes(cluster, server_name.value, (node.name, *peers_with_same_name)) == [node.name]
 
 
 def _override_finding(cluster: Cluster, node: Node, setting: effective.EffectiveSetting, *, is_cause: bool) -> Finding:

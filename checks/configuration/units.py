@@ -80,11 +80,7 @@ def _wrong_unit_finding(node: Node, start: UnitStart, faults: tuple[UnitFault, .
     first_fault, *further_faults = faults
     blocks_start = any(fault.blocks_start for fault in faults)
     sentences = [f"It also {fault.problem}." for fault in further_faults]
-    if blocks_start:
-        action = "start" if node.is_down else "restart"
-        sentences.append(f"Do not {action} {node.name} before you correct the unit.")
-    else:
-        sentences.append("The unit applies this at each start.")
+    sentences.append(_describe_consequence(node, blocks_start=blocks_start))
     finding = node_finding(
         title=f"The unit of {node.name} {first_fault.problem}",
         detail=" ".join(sentences),
@@ -102,6 +98,14 @@ def _wrong_unit_finding(node: Node, start: UnitStart, faults: tuple[UnitFault, .
     # a wrong WorkingDirectory also explains a shared store, and a wrong User explains data of another owner
     further_symptoms = (_OF_DIRECTIVE[fault.directive] for fault in faults if fault.directive in _OF_DIRECTIVE)
     return replace(finding, explains=(*_OF_WRONG_UNIT, *further_symptoms))
+
+
+def _describe_consequence(node: Node, *, blocks_start: bool) -> str:
+    """Return the sentence that tells the operator what a wrong unit means for the next start of its node."""
+    if not blocks_start:
+        return "The unit applies this at each start."
+    action = "start" if node.is_down else "restart"
+    return f"Do not {action} {node.name} before you correct the unit."
 
 
 def _correct_unit_remedy(node: Node, start: UnitStart, faults: tuple[UnitFault, ...]) -> Remedy:
@@ -166,24 +170,33 @@ def _leftovers_of_former_unit(start: UnitStart) -> Iterator[str]:
     """Yield a phrase for each user, file, option or variable that a server has from a former version of its unit.
 
     Yield nothing if the server does not run, or if the unit was not edited since the server started.
-
-    ``start`` compares the command that the unit declares with that of the running process. An override is an option of
-    the command line that replaces a setting of nats.config.
     """
     running = start.running
-    unit = start.declared
     if running is None or not start.is_edited:
         return
     if start.changes_user:
         yield f"the user {running.user}"
-    if unit.config and running.config != unit.config:
-        yield f"the configuration {running.config}" if running.config else "no configuration"
-    for override in running.overrides:
-        if unit.config and override not in unit.overrides:
-            yield f"{override.option} {override.value}"
+    yield from _arguments_missing_from_unit(start)
     for variable in start.variables:
         if variable.is_set and variable.is_changed:
             yield f"a former value of {variable.name}"
+
+
+def _arguments_missing_from_unit(start: UnitStart) -> Iterator[str]:
+    """Yield a phrase for the configuration file and each option that the running server has, but its unit does not.
+
+    Only overrides are compared, which are the options that replace a setting of nats.config. Nothing is compared if the
+    command in the unit does not show a configuration file.
+    """
+    running = start.running
+    unit = start.declared
+    if running is None or not unit.config:
+        return
+    if running.config != unit.config:
+        yield f"the configuration {running.config}" if running.config else "no configuration"
+    for override in running.overrides:
+        if override not in unit.overrides:
+            yield f"{override.option} {override.value}"
 
 
 def _start_by_unit_remedy(node: Node) -> Remedy:

@@ -83,16 +83,8 @@ def _check_nats_config(node: Node, config: NatsConfig, peer_configs: list[NatsCo
     """
     has_intact_peer_file = bool(peer_configs)
     report_lack = partial(_lacking_setting_finding, node, config, has_model=has_intact_peer_file)
-    # a block that the doctor cannot resolve may be there after all
-    lacks_websocket = config.websocket is None and config.lacking("websocket") is None
-    lacks_cluster_block = config.cluster is None and config.lacking("cluster") is None
-    peers_have_websocket = has_intact_peer_file and all(peer_config.websocket for peer_config in peer_configs)
-    if lacks_websocket and peers_have_websocket:
-        yield report_lack("websocket.port", "Browsers will be unable to use a node that starts with this file.")
-    if lacks_cluster_block and has_intact_peer_file:
-        yield report_lack("cluster", "A node that starts with this file will run alone, and will not replicate.")
-    elif _lacks_route_port(config) and (has_intact_peer_file or node.is_down):
-        yield report_lack("cluster.listen", "A node that starts with this file will have no port for routes.")
+    for key, consequence in _missing_listeners(node, config, peer_configs):
+        yield report_lack(key, consequence)
     # these are the positions in the file of the addresses with a malformed host, or with a port below 1024
     unusable_places = unusable_listeners(node, config, peer_configs)
     for setting in config.settings:
@@ -100,6 +92,27 @@ def _check_nats_config(node: Node, config: NatsConfig, peer_configs: list[NatsCo
             yield _cannot_listen_finding(node, "nats.config", setting, has_model=has_intact_peer_file)
         elif is_empty(setting) and setting.key in _CONSEQUENCE_OF_EMPTY_VALUE:
             yield report_lack(setting.key, _CONSEQUENCE_OF_EMPTY_VALUE[setting.key])
+
+
+def _missing_listeners(node: Node, config: NatsConfig, peer_configs: list[NatsConfig]) -> Iterator[tuple[str, str]]:
+    """Yield the key and the consequence if a nats.config lacks the WebSocket port, the cluster block or the route port.
+
+    ``peer_configs`` are the intact files of the other nodes. They show which settings this cluster needs.
+    """
+    if _lacks_websocket_of_peers(config, peer_configs):
+        yield "websocket.port", "Browsers will be unable to use a node that starts with this file."
+    # ``lacking`` returns a reason if an unresolved value may hide the block, and ``None`` if it is certainly absent
+    lacks_cluster_block = config.cluster is None and config.lacking("cluster") is None
+    if lacks_cluster_block and peer_configs:
+        yield "cluster", "A node that starts with this file will run alone, and will not replicate."
+    elif _lacks_route_port(config) and (peer_configs or node.is_down):
+        yield "cluster.listen", "A node that starts with this file will have no port for routes."
+
+
+def _lacks_websocket_of_peers(config: NatsConfig, peer_configs: list[NatsConfig]) -> bool:
+    """Tell whether a nats.config certainly has no websocket block, while there are peers and all of them have one."""
+    lacks_websocket = config.websocket is None and config.lacking("websocket") is None
+    return lacks_websocket and bool(peer_configs) and all(peer_config.websocket for peer_config in peer_configs)
 
 
 def _lacks_route_port(config: NatsConfig) -> bool:

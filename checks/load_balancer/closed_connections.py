@@ -197,24 +197,40 @@ def lb_connections_fail(
     # a doctor on a node logs in on loopback, so its other connections look like those of a stranger
     node_hosts = _hosts_of_nodes(cluster)
     origins = [origin for origin in origins if origin.host not in node_hosts]
-    # from this time on, all servers remember their clients; infinity if the clients of one are unknown
+    # from this time on, all servers remember their clients; it is infinity if the clients of a server are unknown
     logins_known_since = _logins_known_since(servers, gaps)
     for ending in (Ending.TLS, Ending.NOT_NATS):
-        of_clients: list[tuple[ClientAddress, list[ClientConnection]]] = []
-        of_health_checks: list[tuple[ClientAddress, list[ClientConnection]]] = []
+        failing_origins = []
         for origin in origins:
             failed = _failures(origin, ending, logins_known_since)
             if len(failed) >= least_attempts and cluster.observed_at - failed[-1].ended_at <= recent_seconds:
-                failures = of_health_checks if is_health_check(origin, failed) else of_clients
-                failures.append((origin, failed))
-        # failures of clients take precedence; health checks are reported only if they send data that is not NATS
-        if of_clients and (isolated_nodes := _without_routes(cluster)):
-            # the failing address may be that of such a node
+                failing_origins.append((origin, failed))
+        yield from _report_failing_origins(cluster, ending, failing_origins, servers)
+
+
+def _report_failing_origins(
+    cluster: Cluster,
+    ending: Ending,
+    failures_by_origin: list[tuple[ClientAddress, list[ClientConnection]]],
+    servers: dict[str, Server],
+) -> Iterator[Finding | Gap]:
+    """Yield at most one finding for the addresses whose connections all fail in the way that ``ending`` names.
+
+    Failing clients are a warning. If only health checks fail, they are a note, and only if they send data that is not
+    NATS. A node without routes can have any address, so failing clients cannot be judged while there is such a node.
+    """
+    clients: list[tuple[ClientAddress, list[ClientConnection]]] = []
+    health_checks: list[tuple[ClientAddress, list[ClientConnection]]] = []
+    for origin, failed in failures_by_origin:
+        group = health_checks if is_health_check(origin, failed) else clients
+        group.append((origin, failed))
+    if clients:
+        if isolated_nodes := _without_routes(cluster):
             yield from (Gap(name, _NO_ADDRESS) for name in isolated_nodes)
-        elif of_clients:
-            yield _failures_finding(ending, of_clients, servers, Severity.WARNING)
-        elif of_health_checks and ending is Ending.NOT_NATS:
-            yield _failures_finding(ending, of_health_checks, servers, Severity.INFO)
+        else:
+            yield _failures_finding(ending, clients, servers, Severity.WARNING)
+    elif health_checks and ending is Ending.NOT_NATS:
+        yield _failures_finding(ending, health_checks, servers, Severity.INFO)
 
 
 def _logins_known_since(servers: dict[str, Server], gaps: list[Gap]) -> float:
@@ -252,11 +268,8 @@ def _without_routes(cluster: Cluster) -> list[str]:
 def _failures(origin: ClientAddress, ending: Ending, logins_known_since: float) -> list[ClientConnection]:
     """Return the connections of an address that failed with ``ending`` since its last login, oldest first.
 
-    A TCP health check fails the TLS handshake too, while the clients of its load balancer work. So failed handshakes
-    count only if no client of that address was connected meanwhile, and only from ``logins_known_since`` on.
-
-    ``origin.nodes`` maps each connection of the address to the node that had it. For any other ``ending`` than TLS, a
-    failure counts if it came after the last login on the same node.
+    ``origin.nodes`` maps each connection of the address to the node that had it. Failed TLS handshakes are judged
+    across all nodes. Any other failure counts if it came after the last login on the same node.
     """
     # the doctor fails some handshakes itself when it reads certificates, or tries TLS on a slow port
     if any(connection.is_doctor for connection in origin.nodes):
@@ -265,13 +278,32 @@ def _failures(origin: ClientAddress, ending: Ending, logins_known_since: float) 
     failed = [connection for connection in connections if connection.ending is ending]
     # only a client that has logged in has named its program
     logins = [connection for connection in connections if connection.program]
-    last_login_by_node = {origin.nodes[login]: login.started_at for login in logins}
     if ending is Ending.TLS and failed:
-        has_working_client = any(login.ended_at > failed[0].started_at + _LINGERING_SECONDS for login in logins)
-        if has_working_client:
-            return []
-        counted_from = max([logins_known_since, *last_login_by_node.values()])
-        return [failure for failure in failed if failure.started_at >= counted_from]
+        return _handshakes_failed_without_client(failed, logins, logins_known_since)
+    return _failed_since_login_on_same_node(origin, failed, logins)
+
+
+def _handshakes_failed_without_client(
+    failed: list[ClientConnection], logins: list[ClientConnection], logins_known_since: float
+) -> list[ClientConnection]:
+    """Return those failed TLS handshakes of one address that show that no client gets through. Oldest are first.
+
+    The TCP health check of a load balancer fails the handshake too, while its clients work. So no failure counts if a
+    client from that address was still connected after the first failure. Otherwise the failures after the last login
+    count, but only from ``logins_known_since`` on, because a server may have forgotten earlier logins.
+    """
+    has_working_client = any(login.ended_at > failed[0].started_at + _LINGERING_SECONDS for login in logins)
+    if has_working_client:
+        return []
+    counted_from = max([logins_known_since, *(login.started_at for login in logins)])
+    return [failure for failure in failed if failure.started_at >= counted_from]
+
+
+def _failed_since_login_on_same_node(
+    origin: ClientAddress, failed: list[ClientConnection], logins: list[ClientConnection]
+) -> list[ClientConnection]:
+    """Return the failed connections that began after the last login on their node. ``logins`` are oldest first."""
+    last_login_by_node = {origin.nodes[login]: login.started_at for login in logins}
     return [
         failure for failure in failed if failure.started_at > last_login_by_node.get(origin.nodes[failure], -math.inf)
     ]

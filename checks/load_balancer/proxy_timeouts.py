@@ -67,9 +67,18 @@ def lb_idle_timeout(cluster: Cluster) -> Iterator[Finding | Gap]:
             is_forwarded = True
             if isinstance(forwarding.timeouts, Missing):
                 gaps.append(Gap(None, forwarding.timeouts))
-            elif service is Service.WEBSOCKET or forwarding.layer is Layer.TCP:  # LB004 reports NATS as HTTP
+            # NATS that is forwarded as HTTP does not work at all, and check LB004 reports that
+            elif service is Service.WEBSOCKET or forwarding.layer is Layer.TCP:
                 yield from _check_shortest_timeout(cluster, service, pool_in_file, forwarding)
-    # report each gap once; that one service is absent from the files is not a gap if the other is forwarded
+    yield from _gaps_to_report(gaps, is_forwarded=is_forwarded)
+
+
+def _gaps_to_report(gaps: list[Gap], *, is_forwarded: bool) -> Iterator[Gap]:
+    """Yield each gap of the timeout check once. ``is_forwarded`` means that the files forward WebSocket or NATS.
+
+    If the files forward one of the two services, the absence of the other is not a gap. If they forward neither, there
+    is always a gap, because nothing was checked.
+    """
     yield from dict.fromkeys(gap for gap in gaps if not (is_forwarded and gap.missing.is_absence))
     if not is_forwarded and not gaps:
         yield Gap(None, Missing(State.ABSENT, "no server in the given files forwards to a WebSocket or NATS port"))
@@ -78,26 +87,40 @@ def lb_idle_timeout(cluster: Cluster) -> Iterator[Finding | Gap]:
 def _check_shortest_timeout(
     cluster: Cluster, service: Service, placed: PoolInFile, forwarding: Forwarding
 ) -> Iterator[Finding | Gap]:
-    """Report the shortest timeout of one forwarding if it can end connections between two pings.
-
-    It surely does if neither the nodes nor the clients, with their default interval, send a ping in time. It can if
-    only the clients do, or if the server skips one ping after traffic.
-    """
+    """Report the shortest timeout of one forwarding rule of a load balancer, if it can expire between two pings."""
     timeout = _shortest_timeout(forwarding.timeouts.get())
     if timeout is None:
         return
-    # VARZ does not contain websocket.ping_interval, so the value is unknown if other nodes set it
-    has_own = service is Service.WEBSOCKET and any(_websocket_ping(node) for node in cluster.nodes)
-    intervals, gaps = known(cluster, lambda node: _ping_interval(node, has_own=has_own))
+    uses_websocket_interval = service is Service.WEBSOCKET and any(_websocket_ping(node) for node in cluster.nodes)
+    intervals, gaps = known(cluster, lambda node: _ping_interval(node, has_own=uses_websocket_interval))
     longest_interval = max((interval.value for interval in intervals.values()), default=0.0)
-    # PING is the default interval of servers and clients; a lifetime ends a connection in spite of pings
-    is_certain = _is_lifetime(timeout) or timeout.seconds <= min(longest_interval, timing.PING)
-    is_before_ping = timeout.seconds <= longest_interval
-    is_before_second_ping = timeout.seconds < min(2 * longest_interval, timing.PING)
-    if is_certain or is_before_ping or is_before_second_ping:
+    is_certain = _always_expires(timeout, longest_interval)
+    if is_certain or _can_expire(timeout, longest_interval):
         yield _timeout_finding(service, placed, forwarding, timeout, intervals, is_certain=is_certain)
     elif timeout.seconds <= timing.PING:
-        yield from gaps  # a node whose interval is unknown may have the default one
+        # a node whose interval is unknown may use the default interval, for which this timeout is too short
+        yield from gaps
+
+
+def _always_expires(timeout: ProxyTimeout, server_interval: float) -> bool:
+    """Tell whether a timeout closes every idle connection, given the seconds between the pings of the server.
+
+    It does if neither the server nor the client sends a ping in time. Clients are assumed to use the default interval,
+    ``timing.PING``. A limit on the lifetime of a connection expires in spite of pings.
+    """
+    return _is_lifetime(timeout) or timeout.seconds <= min(server_interval, timing.PING)
+
+
+def _can_expire(timeout: ProxyTimeout, server_interval: float) -> bool:
+    """Tell whether a timeout closes some idle connections, given the seconds between the pings of the server.
+
+    If the server's ping is too late, only clients that send their own pings stay connected. A server also skips one
+    ping after traffic. With pings every 40 s, it can be quiet for 80 s, so a timeout of 60 s can expire before a client
+    sends its ping at the default interval, ``timing.PING``.
+    """
+    is_before_ping = timeout.seconds <= server_interval
+    is_before_second_ping = timeout.seconds < min(2 * server_interval, timing.PING)
+    return is_before_ping or is_before_second_ping
 
 
 def _shortest_timeout(timeouts: tuple[ProxyTimeout, ...]) -> ProxyTimeout | None:
@@ -171,10 +194,10 @@ def _is_lifetime(timeout: ProxyTimeout) -> bool:
 def _ping_interval(node: Node, *, has_own: bool) -> Evidence[float]:
     """Return the seconds between the pings of a node: from its running server, else from nats.config or the default.
 
-    With ``has_own``, WebSockets have an interval of their own, so websocket.ping_interval comes first.
+    ``has_own`` means that some node sets websocket.ping_interval, which then takes precedence. Servers do not report
+    that setting, so the interval is unknown if this node's nats.config cannot show it.
     """
     if has_own:
-        # ``configured`` returns the file, or ``Missing`` if it cannot show the key; VARZ never has this setting
         config = node.configured("websocket.ping_interval")
         websocket_interval = config if isinstance(config, Missing) else _websocket_ping(node)
         if websocket_interval is not None:
@@ -183,12 +206,17 @@ def _ping_interval(node: Node, *, has_own: bool) -> Evidence[float]:
         running_interval = _interval(dict(node.server.value.settings).get("ping_interval", ""), node.server.where)
         if running_interval is not None:
             return running_interval
+    return _configured_ping_interval(node)
+
+
+def _configured_ping_interval(node: Node) -> Evidence[float]:
+    """Return ping_interval of nats.config in seconds, or the server's default if it is unset, zero or malformed."""
     config = node.configured("ping_interval")
     if isinstance(config, Missing):
         return config
     setting = setting_of(node, "ping_interval")
-    # an interval that is not set, zero or malformed stands for the server's default
-    return (_interval(setting.shown, setting.where) if setting else None) or Seen(timing.PING, config.where)
+    interval = _interval(setting.shown, setting.where) if setting else None
+    return interval or Seen(timing.PING, config.where)
 
 
 def _websocket_ping(node: Node) -> Seen[float] | None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator, Mapping
+
 from symphony_doctor.api import (
     AnyStep,
     Cluster,
     ContainerExit,
+    Evidence,
     EvidenceEntry,
     Finding,
     Gap,
@@ -127,8 +130,7 @@ def pod_restarting(
     for name, seen in pods.items():
         node = node_of(cluster, name)
         pod = seen.value
-        exited_at = pod.last_exit.at if pod.last_exit is not None else None
-        exited_recently = exited_at is not None and cluster.observed_at - exited_at <= recent_seconds
+        exited_recently = _has_exited_within(cluster, pod, recent_seconds)
         is_out_of_memory = ran_out_of_memory(cluster, pod, recent_seconds)
         # the node's configuration was changed after the last exit, so the earlier restarts do not count
         is_corrected = _is_corrected(cluster, node, pod.last_exit)
@@ -136,6 +138,12 @@ def pod_restarting(
         if pod.waiting or is_out_of_memory or is_unstable:
             title, remedy = _title_and_remedy(node, pod, is_out_of_memory=is_out_of_memory, is_corrected=is_corrected)
             yield _restarting_finding(node, seen, title, remedy)
+
+
+def _has_exited_within(cluster: Cluster, pod: Pod, seconds: float) -> bool:
+    """Tell whether the container of a pod is known to have ended at most ``seconds`` before the observation."""
+    exited_at = pod.last_exit.at if pod.last_exit is not None else None
+    return exited_at is not None and cluster.observed_at - exited_at <= seconds
 
 
 def _title_and_remedy(node: Node, pod: Pod, *, is_out_of_memory: bool, is_corrected: bool) -> tuple[str, Remedy]:
@@ -217,14 +225,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `kubectl get pvc` lists a bound volume for each pod, or `docker volume ls` the volume.
     """
-    # in a Compose project, a store that no volume contains cannot be read, and has the reason NOT_MOUNTED
-    for node in cluster.nodes:
-        config = node.nats_config
-        has_jetstream = (
-            isinstance(config, Seen) and config.value.jetstream is not None and config.value.jetstream.enabled
-        )
-        if has_jetstream and isinstance(node.store, Missing) and node.store.reason is Reason.NOT_MOUNTED:
-            yield _store_not_mounted(node.name, node.store.where)
+    yield from _unmounted_compose_stores(cluster)
     # for the other containers, find the volume that contains the store
     pods = yield from require(cluster, lambda node: node.pod)
     stores, gaps = known(cluster, lambda node: node.store)
@@ -236,7 +237,7 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
         path = store.value.real_path or store.value.path
         mount = pod.mount(path)
         if mount is not None and (mount.is_persistent or mount.deleted_claim):
-            continue  # K8016 reports a deleted claim
+            continue  # the volume is persistent, or its claim was deleted, which check K8016 reports
         actual = f"volume {mount.name} ({mount.kind})" if mount is not None else "the file system of the container"
         yield node_finding(
             title=f"The JetStream store of {name} is not on a persistent volume",
@@ -248,6 +249,20 @@ def pod_volume_not_persistent(cluster: Cluster) -> Iterator[Finding | Gap]:
                 preconditions=("Do not delete the container before its streams have replicas on other nodes",),
             ),
         )
+
+
+def _unmounted_compose_stores(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for each node of a Compose project that enables JetStream, but has no volume for its store.
+
+    The doctor cannot read a store that is outside all volumes, and records the reason ``NOT_MOUNTED`` for it.
+    """
+    for node in cluster.nodes:
+        config = node.nats_config
+        has_jetstream = (
+            isinstance(config, Seen) and config.value.jetstream is not None and config.value.jetstream.enabled
+        )
+        if has_jetstream and isinstance(node.store, Missing) and node.store.reason is Reason.NOT_MOUNTED:
+            yield _store_not_mounted(node.name, node.store.where)
 
 
 def _store_not_mounted(node: str, path: str) -> Finding:
@@ -291,14 +306,7 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl get pods -o wide` shows different machines.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    nodes_by_place: dict[tuple[str, str], list[str]] = {}
-    for node, seen in pods.items():
-        zone = seen.value.zone
-        nodes_by_place.setdefault(("machine", seen.value.machine), []).append(node)
-        if isinstance(zone, Seen):
-            nodes_by_place.setdefault(("zone", zone.value), []).append(node)
-        elif not zone.is_absence:
-            yield Gap(None, zone)
+    nodes_by_place = yield from _group_by_machine_and_zone(pods)
     # Only the first place is reported. Machines sort before zones, and a machine is more specific than its zone.
     for (kind, name), nodes in sorted(nodes_by_place.items()):
         costs_quorum = len(nodes) > 1 and cluster.size - len(nodes) < cluster.majority
@@ -317,6 +325,22 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
         )
         return
+
+
+def _group_by_machine_and_zone(pods: Mapping[str, Seen[Pod]]) -> Generator[Gap, None, dict[tuple[str, str], list[str]]]:
+    """Return the names of the nodes in each place, such as ``("machine", "worker-1")`` or ``("zone", "eu-1a")``.
+
+    Yield a gap for each pod whose zone could not be read. A machine that has no zone is not a gap.
+    """
+    nodes_by_place: dict[tuple[str, str], list[str]] = {}
+    for node, seen in pods.items():
+        zone = seen.value.zone
+        nodes_by_place.setdefault(("machine", seen.value.machine), []).append(node)
+        if isinstance(zone, Seen):
+            nodes_by_place.setdefault(("zone", zone.value), []).append(node)
+        elif not zone.is_absence:
+            yield Gap(None, zone)
+    return nodes_by_place
 
 
 @one_sample("only an operator changes a setting")
@@ -428,21 +452,8 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `kubectl describe service` or `kubectl describe ingress` shows the affinity.
     """
     pods = yield from require(cluster, lambda node: node.pod)
-    listeners = yield from require(cluster, lambda node: node.listeners)
-    # a WebSocket port that is unknown is a gap; one that is not configured is not
-    ports = {node: seen.value.websocket for node, seen in listeners.items()}
-    yield from (Gap(node, port) for node, port in ports.items() if isinstance(port, Missing) and not port.is_absence)
-    websocket_ports = {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
-    nodes_by_service: dict[str, list[str]] = {}
-    for node, seen in pods.items():
-        if isinstance(seen.value.services, Missing):
-            yield Gap(node, seen.value.services)
-            continue
-        port = websocket_ports.get(node)
-        for service in seen.value.services.value:
-            leads_to_websocket = port is not None and port in service.ports
-            if leads_to_websocket and not service.has_affinity:
-                nodes_by_service.setdefault(service.name, []).append(node)
+    websocket_ports = yield from _require_websocket_ports(cluster)
+    nodes_by_service = yield from _websocket_services_without_affinity(pods, websocket_ports)
     for name, nodes in nodes_by_service.items():
         if len(nodes) == 1:
             continue  # all its connections reach the same node
@@ -459,6 +470,34 @@ def service_not_sticky(cluster: Cluster) -> Iterator[Finding | Gap]:
                 (Inspect(("kubectl", "-n", namespace, "describe", "service", *container_name(name))),),
             ),
         )
+
+
+def _require_websocket_ports(cluster: Cluster) -> Generator[Gap, None, dict[str, int]]:
+    """Return the WebSocket port of each node that has one, and yield a gap for each node whose port is unknown."""
+    listeners = yield from require(cluster, lambda node: node.listeners)
+    ports = {node: seen.value.websocket for node, seen in listeners.items()}
+    yield from (Gap(node, port) for node, port in ports.items() if isinstance(port, Missing) and not port.is_absence)
+    return {node: port.value for node, port in ports.items() if isinstance(port, Seen)}
+
+
+def _websocket_services_without_affinity(
+    pods: Mapping[str, Seen[Pod]], websocket_ports: Mapping[str, int]
+) -> Generator[Gap, None, dict[str, list[str]]]:
+    """Return the nodes behind each Service that leads to their WebSocket port and has no session affinity.
+
+    Both arguments are by node name. Yield a gap for each pod whose Services could not be read.
+    """
+    nodes_by_service: dict[str, list[str]] = {}
+    for node, seen in pods.items():
+        if isinstance(seen.value.services, Missing):
+            yield Gap(node, seen.value.services)
+            continue
+        port = websocket_ports.get(node)
+        for service in seen.value.services.value:
+            leads_to_websocket = port is not None and port in service.ports
+            if leads_to_websocket and not service.has_affinity:
+                nodes_by_service.setdefault(service.name, []).append(node)
+    return nodes_by_service
 
 
 @one_sample("only an operator changes a setting")
@@ -484,13 +523,7 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
     pods = yield from require(cluster, lambda node: node.pod)
     # ``workload`` is the object that creates the pod; only a StatefulSet gives a new pod the name of the old one
     unstable_pods = {node: seen for node, seen in pods.items() if seen.value.workload and not keeps_name(seen.value)}
-    server_names, gaps = known(cluster, lambda node: node.server_name)
-    yield from (gap for gap in gaps if gap.node in unstable_pods)
-    named_after_pod = {
-        node: seen
-        for node, seen in unstable_pods.items()
-        if node in server_names and server_names[node].value == seen.value.name
-    }
+    named_after_pod = yield from _pods_that_name_their_server(cluster, unstable_pods)
     # a single server has no peers that could count it twice
     if not named_after_pod or cluster.size == 1:
         return
@@ -511,6 +544,19 @@ def pod_name_not_stable(cluster: Cluster) -> Iterator[Finding | Gap]:
             (Inspect(("kubectl", "-n", namespace, "get", "deployments,statefulsets,persistentvolumeclaims")),),
         ),
     )
+
+
+def _pods_that_name_their_server(
+    cluster: Cluster, pods: Mapping[str, Seen[Pod]]
+) -> Generator[Gap, None, dict[str, Seen[Pod]]]:
+    """Return the ``pods`` whose server has the name of the pod, by node. Yield a gap for each unknown server name."""
+    server_names, gaps = known(cluster, lambda node: node.server_name)
+    yield from (gap for gap in gaps if gap.node in pods)
+    return {
+        node: seen
+        for node, seen in pods.items()
+        if node in server_names and server_names[node].value == seen.value.name
+    }
 
 
 @one_sample("only an operator changes a setting")
@@ -571,15 +617,16 @@ def _ingress_fault(node: Node, route: IngressRoute) -> tuple[str, str] | None:
     # with TLS passthrough, the Ingress forwards plain TCP, so the faults of HTTP below do not apply
     if isinstance(node.listeners, Missing) or route.is_passthrough:
         return None
-    client = node.listeners.value.client
-    websocket = node.listeners.value.websocket
-    if isinstance(client, Seen) and client.value == route.port:
+    listeners = node.listeners.value
+    if _leads_to(route, listeners.client):
         change = "Use the WebSocket port in this rule, and a Service of type LoadBalancer for NATS clients"
         return "forwards HTTP to the NATS client port", change
     lacks_websocket_tls = isinstance(node.nats_config, Seen) and not node.nats_config.value.has_websocket_tls
-    if route.uses_tls and lacks_websocket_tls and isinstance(websocket, Seen) and websocket.value == route.port:
-        return (
-            "uses HTTPS for a WebSocket port without TLS",
-            "Move this rule to an Ingress without the annotation backend-protocol",
-        )
+    if route.uses_tls and lacks_websocket_tls and _leads_to(route, listeners.websocket):
+        change = "Move this rule to an Ingress without the annotation backend-protocol"
+        return "uses HTTPS for a WebSocket port without TLS", change
     return None
+
+
+def _leads_to(route: IngressRoute, port: Evidence[int]) -> bool:
+    return isinstance(port, Seen) and port.value == route.port

@@ -73,18 +73,23 @@ def scaled_down(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     Verify: `nats server report jetstream` lists as many servers as `kubectl get statefulset` has replicas.
     """
-    pods = yield from require(cluster, lambda node: node.pod)
-    for name, seen in pods.items():
-        desired_state = seen.value.stateful_set
-        # only Kubernetes pods have a namespace; it is a gap if a StatefulSet may exist, but could not be read
-        if seen.value.namespace and isinstance(desired_state, Missing) and not desired_state.is_absence:
-            yield Gap(name, desired_state)
+    yield from _unread_stateful_sets(cluster)
     stateful_set = stateful_set_of(cluster)
     # a dropped pod has a number beyond spec.replicas
     peers = [pod for pod in dropped_pods(cluster) if pod.is_peer]
     if stateful_set is not None and peers:
         # the findings about these peers, which are down and have no routes, follow from this one
         yield replace(_scaled_down_finding(cluster, stateful_set, peers), explains=_SYMPTOMS)
+
+
+def _unread_stateful_sets(cluster: Cluster) -> Iterator[Gap]:
+    """Yield a gap for each node whose pod is unknown, or may belong to a StatefulSet that could not be read."""
+    pods = yield from require(cluster, lambda node: node.pod)
+    for name, seen in pods.items():
+        stateful_set = seen.value.stateful_set
+        is_kubernetes = bool(seen.value.namespace)
+        if is_kubernetes and isinstance(stateful_set, Missing) and not stateful_set.is_absence:
+            yield Gap(name, stateful_set)
 
 
 def _scaled_down_finding(cluster: Cluster, stateful_set: StatefulSet, peers: Sequence[DroppedPod]) -> Finding:

@@ -67,9 +67,11 @@ def foreign_cluster(cluster: Cluster) -> Iterator[Finding | Gap]:
 
 
 def _joined_finding(cluster: Cluster, outgoing_routes: list[tuple[str, ConfiguredRoute]]) -> Finding:
-    """Return the finding for foreign servers. ``outgoing_routes`` are the configured routes to them, with their nodes.
+    """Return the finding that routes join this cluster to the servers of another cluster.
 
-    Without such a route, the other cluster has the route, unless it is on a node whose routes were not read.
+    ``outgoing_routes`` are the routes to those servers that our own nodes have configured, each with the name of its
+    node. If there are none, the route is configured in the other cluster. That is certain only if the routes of all
+    our nodes were read.
     """
     foreign_names = [server.name for server in cluster.foreign_servers]
     nodes_with_route = tuple(dict.fromkeys(name for name, _ in outgoing_routes))
@@ -87,13 +89,7 @@ def _joined_finding(cluster: Cluster, outgoing_routes: list[tuple[str, Configure
     else:
         title = f"Another cluster has a route to this one: {listing(foreign_names)}"
         remedy = _separate(cluster, outgoing_routes, f"Remove the routes to this cluster on {listing(foreign_names)}")
-    evidence = [
-        EvidenceEntry(name, route.where, "the address of a node", route.address) for name, route in outgoing_routes
-    ]
-    evidence += (
-        EvidenceEntry(", ".join(server.routed_by), "ROUTEZ", "servers of this cluster", f"{server.name}: {server.why}")
-        for server in cluster.foreign_servers
-    )
+    evidence = _joined_evidence(cluster, outgoing_routes)
     return node_finding(
         title=title,
         detail=f"{listing(foreign_names)} {verb(len(foreign_names), 'belongs', 'belong')} to another cluster and "
@@ -103,6 +99,18 @@ def _joined_finding(cluster: Cluster, outgoing_routes: list[tuple[str, Configure
         evidence=evidence,
         remedies=remedy,
     )
+
+
+def _joined_evidence(cluster: Cluster, outgoing_routes: list[tuple[str, ConfiguredRoute]]) -> list[EvidenceEntry]:
+    """Return an entry for each configured route to the other cluster, and one for each of its connected servers."""
+    evidence = [
+        EvidenceEntry(name, route.where, "the address of a node", route.address) for name, route in outgoing_routes
+    ]
+    evidence += (
+        EvidenceEntry(", ".join(server.routed_by), "ROUTEZ", "servers of this cluster", f"{server.name}: {server.why}")
+        for server in cluster.foreign_servers
+    )
+    return evidence
 
 
 def _separate(cluster: Cluster, outgoing_routes: list[tuple[str, ConfiguredRoute]], title: str) -> Remedy:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import chain
 
 from msgspec.structs import replace
@@ -11,11 +12,13 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Log,
     LogEvent,
     LogKind,
     Node,
     Remedy,
     RequestEffect,
+    Seen,
     Severity,
     Subject,
     check,
@@ -67,44 +70,67 @@ def route_unstable(
     logs = yield from require(cluster, lambda node: node.log)
     nodes_by_server_name = by_server_name(cluster)
     losses_by_pair: dict[tuple[str, ...], list[tuple[str, LogEvent]]] = {}
-    # an event is a series of equal log lines about one peer, with their count
-    for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
-        node = cluster.node(name)
-        if node is None or node.is_down or event.count < least_losses:
-            continue
-        peer_name = _lost_peer_name(cluster, node, event)
-        if peer_name is None:
-            continue  # the connection was not one of a server
+    for node, peer_name, event in _repeated_losses(cluster, logs, least_losses, recent_seconds):
         peer_node = nodes_by_server_name.get(peer_name)
-        # a route to its own name was one to a second server with that name: see RT004
-        if peer_node is not None and (peer_node.name == name or peer_node.is_down):
+        if _has_other_explanation(node, peer_node):
             continue
         # a restart of the peer breaks its routes too, so count only the losses since its last start
         losses = _losses_after(event, _last_restart(node, peer_name, peer_node))
         if losses.count >= least_losses and not _are_refused_attempts(cluster, node, peer_name, losses):
             other_end = peer_node.name if peer_node else peer_name
-            pair = tuple(sorted({name, other_end}))
-            losses_by_pair.setdefault(pair, []).append((name, losses))
+            pair = tuple(sorted({node.name, other_end}))
+            losses_by_pair.setdefault(pair, []).append((node.name, losses))
     if losses_by_pair:
         yield _unstable_routes_finding(cluster, losses_by_pair)
 
 
-def _lost_peer_name(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
-    """Return the name of the server whose route was lost; ``None`` if the connection was not one of a server.
+def _repeated_losses(
+    cluster: Cluster, logs: Mapping[str, Seen[tuple[Log, ...]]], least_losses: float, recent_seconds: float
+) -> Iterator[tuple[Node, str, LogEvent]]:
+    """Yield the node, the name of the other server, and the log event for each route that was recently lost many times.
 
-    A health check of the route port causes a line with only an address. So an address counts only if a route to it was
-    opened after the line. If the connections are unknown, the address must be in the configured routes.
+    An event is a series of equal log lines about one peer, with their count. Nodes that are down are left out, and so
+    are lost connections that did not come from a server.
+    """
+    for name, event in recent_events(cluster, logs, LogKind.ROUTE_LOST, recent_seconds):
+        node = cluster.node(name)
+        if node is None or node.is_down or event.count < least_losses:
+            continue
+        peer_name = _lost_peer_name(cluster, node, event)
+        if peer_name is not None:
+            yield node, peer_name, event
+
+
+def _has_other_explanation(node: Node, peer: Node | None) -> bool:
+    """Tell whether a node has lost its route because the peer is down, or because two servers have the same name.
+
+    In the second case, the log seems to show a route from the node to itself. Check RT004 reports the duplicate name.
+    """
+    return peer is not None and (peer.name == node.name or peer.is_down)
+
+
+def _lost_peer_name(cluster: Cluster, node: Node, event: LogEvent) -> str | None:
+    """Return the name of the server whose route was lost; ``None`` if the connection did not come from a server.
+
+    The log line contains either a server name or only an address. A health check of the route port also causes a line
+    with an address. So an address counts only if a route to it was reconnected after the line. If the single
+    connections of the routes are unknown, the address must be in the configured routes instead.
     """
     host = event.peer.strip("[]")
-    # the line names the server, whose name can also look like an address
-    if not is_address(host) or event.peer in by_server_name(cluster):
+    # the name of a server can look like an address too
+    is_server_name = not is_address(host) or event.peer in by_server_name(cluster)
+    if is_server_name:
         return event.peer
-    routes = items_of(node.routes)
-    # ``details`` are the single connections of a route, each with its host and age
-    if not any(route.details for route in routes):
+    are_connections_known = any(route.details for route in items_of(node.routes))
+    if not are_connections_known:
         return _configured_at(cluster, node, host)
-    seconds_since_loss = read_at(cluster, node.routes) - (event.last_at or 0.0) + _LOG_PRECISION
-    for route in routes:
+    return _server_reconnected_after(cluster, node, host, event)
+
+
+def _server_reconnected_after(cluster: Cluster, node: Node, host: str, loss: LogEvent) -> str | None:
+    """Return the name of the server at ``host`` to which a node has a route connection that is newer than a loss."""
+    seconds_since_loss = read_at(cluster, node.routes) - (loss.last_at or 0.0) + _LOG_PRECISION
+    for route in items_of(node.routes):
         if any(connection.host == host and connection.age <= seconds_since_loss for connection in route.details):
             return route.remote_name
     return None
@@ -119,28 +145,31 @@ def _configured_at(cluster: Cluster, node: Node, host: str) -> str | None:
 
 
 def _are_refused_attempts(cluster: Cluster, node: Node, peer: str, losses: LogEvent) -> bool:
-    """Tell whether some lost routes were only attempts that a server refused for a wrong password.
+    """Tell whether some lost routes were only attempts to connect that a server refused for a wrong password.
 
-    A few such attempts are logged like a loss. They all fall into a period of many more refusals at the peer's
-    address.
+    The server logs most such attempts as refusals, but a few of them as lost routes. So the losses are explained if the
+    node has logged more refusals than losses for the same address, throughout the same period.
 
-    ``losses`` and each ``refusals`` are a series of equal lines in the log of ``node``, with their count and period.
+    ``losses`` and ``refusals`` are each a series of equal lines in the log of ``node``.
     """
     for refusals in events_of(items_of(node.log), LogKind.ROUTE):
         are_many_refused_logins = refusals.about == "authorization" and refusals.count > losses.count
-        if not are_many_refused_logins:
+        is_same_address = f" {refusals.peer}:" in losses.text
+        if not are_many_refused_logins or not is_same_address:
             continue
-        # a refusal has only the address, and the line of a loss begins with it
-        if f" {refusals.peer}:" not in losses.text:
-            continue
-        began_before = (refusals.first_at or 0.0) <= (losses.first_at or 0.0) + _LOG_PRECISION
-        ended_after = (losses.last_at or 0.0) <= (refusals.last_at or 0.0) + _LOG_PRECISION
         # the routes in nats.config may show which server is at that address; ``None`` if they do not
         refused_server = _configured_at(cluster, node, refusals.peer.strip("[]"))
         may_be_same_peer = refused_server in {None, peer}
-        if began_before and ended_after and may_be_same_peer:
+        if _spans(refusals, losses) and may_be_same_peer:
             return True
     return False
+
+
+def _spans(outer: LogEvent, inner: LogEvent) -> bool:
+    """Tell whether one series of log lines began before another and ended after it, within the precision of a log."""
+    began_before = (outer.first_at or 0.0) <= (inner.first_at or 0.0) + _LOG_PRECISION
+    ended_after = (inner.last_at or 0.0) <= (outer.last_at or 0.0) + _LOG_PRECISION
+    return began_before and ended_after
 
 
 def _last_restart(node: Node, peer: str, other: Node | None) -> float:

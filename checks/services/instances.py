@@ -64,17 +64,8 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `curl http://NODE:8080/api/v1/health` returns the same version on every node.
     """
     responses = yield from require(cluster, lambda node: node.ui)
-    versions = {}
-    for node, seen in responses.items():
-        if seen.value.version:
-            # builds of one release for two platforms can differ behind the plus sign
-            versions[node], _, _ = seen.value.version.partition("+")
-    without_version = [node for node in responses if node not in versions]
-    # if some instance reports a version, or is down, the gap concerns the single nodes without one
-    if versions or any(responses[node].value.refused for node in without_version):
-        yield from (Gap(node, _NO_VERSION) for node in without_version)
-    elif without_version:
-        yield Gap(None, _NO_VERSION)  # all instances respond, and none reports a version
+    versions = _releases_by_node(responses)
+    yield from _version_gaps(responses, versions)
     distinct_versions = sorted(set(versions.values()), key=release_order)
     if len(distinct_versions) <= 1:
         return
@@ -94,6 +85,30 @@ def symphony_version_skew(cluster: Cluster) -> Iterator[Finding | Gap]:
             restarts_by_hand=older_nodes,
         ),
     )
+
+
+def _releases_by_node(responses: dict[str, Seen[Ui]]) -> dict[str, str]:
+    """Return the version of each node that reports one, without the build information after a plus sign.
+
+    The builds of one release for two platforms can differ in that part.
+    """
+    versions = {}
+    for node, seen in responses.items():
+        if seen.value.version:
+            versions[node], _, _ = seen.value.version.partition("+")
+    return versions
+
+
+def _version_gaps(responses: dict[str, Seen[Ui]], versions: dict[str, str]) -> Iterator[Gap]:
+    """Yield a gap for each node whose version is unknown. Both arguments are by node.
+
+    If all instances respond and none of them reports a version, yield one gap for the whole cluster instead.
+    """
+    without_version = [node for node in responses if node not in versions]
+    if versions or any(responses[node].value.refused for node in without_version):
+        yield from (Gap(node, _NO_VERSION) for node in without_version)
+    elif without_version:
+        yield Gap(None, _NO_VERSION)
 
 
 @one_sample("a load balancer can lead the next connection to another node")
@@ -128,22 +143,32 @@ def advertised_nats_address(cluster: Cluster) -> Iterator[Finding | Gap]:
     responses = yield from require(cluster, lambda node: node.ui)
     if responses and not any(seen.value.advertised for seen in responses.values()):
         yield Gap(None, _NO_ADDRESS)
+    failures_by_address, inconclusive = _failures_of_addresses(cluster, responses)
+    yield from (Gap(None, missing) for missing in dict.fromkeys(inconclusive))
+    for address, failure_by_node in failures_by_address.items():
+        yield _address_finding(address, failure_by_node, responses)
+
+
+def _failures_of_addresses(
+    cluster: Cluster, responses: dict[str, Seen[Ui]]
+) -> tuple[dict[str, dict[str, str]], list[Missing]]:
+    """Return the proven failures of the NATS addresses that the nodes advertise, and the inconclusive ones.
+
+    A proven failure is a phrase such as "leads to server x of another cluster", by address and then by node. A failure
+    is inconclusive if it may affect only the doctor's machine: the host was not reached at all, or the address is the
+    loopback of a container.
+    """
     failures_by_address: dict[str, dict[str, str]] = {}
     inconclusive: list[Missing] = []
     for name, seen in responses.items():
         node = node_of(cluster, name)
         for advertised in seen.value.advertised:
             greeting = advertised.greeting
-            # A failure may concern only the doctor's machine if the host was not reached at all, or if the address is
-            # the loopback of a container. It then becomes a gap.
             if isinstance(greeting, Missing) and (greeting.reason not in _NOT_NATS or _is_inside(node, advertised)):
                 inconclusive.append(replace(greeting, state=State.NOT_ASKED))
-            # this is a phrase on what the address does instead of leading to this cluster
             elif failure := _failure(cluster, node, advertised):
                 failures_by_address.setdefault(advertised.address, {})[name] = failure
-    yield from (Gap(None, missing) for missing in dict.fromkeys(inconclusive))
-    for address, failure_by_node in failures_by_address.items():
-        yield _address_finding(address, failure_by_node, responses)
+    return failures_by_address, inconclusive
 
 
 def _address_finding(address: str, failure_by_node: dict[str, str], responses: dict[str, Seen[Ui]]) -> Finding:

@@ -53,21 +53,27 @@ def consumer_limit(cluster: Cluster, *, most_percent: float = 90.0) -> Iterator[
     Verify: `nats stream info STREAM` shows the maximum and the number of consumers.
     """
     yield from gaps_of(cluster, Kind.SERVER, Kind.JETSTREAM)
-    defaults = []
-    for node in cluster.nodes:
-        setting = effective.effective_settings(node).get(effective.DEFAULT_MAX_CONSUMERS)
-        if setting is not None and int(setting.value) > 0:
-            defaults.append(_DefaultLimit(int(setting.value), node, setting))
-    if not defaults:
+    lowest = _lowest_default_limit(cluster)
+    if lowest is None:
         return
-
-    # each server can become the meta leader, which applies its own limit
-    lowest = min(defaults, key=lambda default: default.max_consumers)
     warning_threshold = most_percent * lowest.max_consumers / 100
     for stream in cluster.streams:
         # the default applies only if neither the stream nor its account has a limit of its own
         if stream.state and stream.state.consumers >= warning_threshold and not has_consumer_limit(cluster, stream):
             yield _finding(cluster, stream, stream.state.consumers, lowest)
+
+
+def _lowest_default_limit(cluster: Cluster) -> _DefaultLimit | None:
+    """Return the lowest positive default_max_consumers of any server; ``None`` if no server has one.
+
+    The lowest limit counts because each server can become the meta leader, which then applies its own limit.
+    """
+    defaults = []
+    for node in cluster.nodes:
+        setting = effective.effective_settings(node).get(effective.DEFAULT_MAX_CONSUMERS)
+        if setting is not None and int(setting.value) > 0:
+            defaults.append(_DefaultLimit(int(setting.value), node, setting))
+    return min(defaults, key=lambda default: default.max_consumers, default=None)
 
 
 class _DefaultLimit(NamedTuple):

@@ -87,11 +87,18 @@ def consumer_stalled(cluster: Cluster, *, idle_seconds: float = 30.0, least_limi
             continue
         idle = reported_at(cluster, node) - consumer.active_at
         earlier = earlier_consumers.get(consumer_key(consumer))
-        is_unchanged = earlier is not None and _position(earlier) == _position(consumer)
-        # a consumer with a low limit processes one message after the other, so two equal samples prove nothing
-        is_stalled_between_samples = is_unchanged and consumer.limit >= least_limit
-        if idle >= idle_seconds or is_stalled_between_samples:
+        if idle >= idle_seconds or _is_stalled_between_samples(earlier, consumer, least_limit):
             yield _stalled_finding(cluster, node, consumer, idle)
+
+
+def _is_stalled_between_samples(earlier: Consumer | None, consumer: Consumer, least_limit: int) -> bool:
+    """Tell whether a consumer has made no progress since the ``earlier`` sample of it.
+
+    A consumer whose max_ack_pending is below ``least_limit`` processes one message after the other. It may just be
+    busy with one message, so two equal samples prove nothing.
+    """
+    is_unchanged = earlier is not None and _position(earlier) == _position(consumer)
+    return is_unchanged and consumer.limit >= least_limit
 
 
 def _stalled_finding(cluster: Cluster, node: str, consumer: Consumer, idle_seconds: float) -> Finding:
@@ -180,15 +187,23 @@ def consumer_unhealthy(
 
     # a consumer is leaderless only if none of its servers reports a leader
     leaderless_keys = sorted(leaderless_reports.keys() - keys_with_leader)
-    if not leaderless_keys:
+    yield from _report_leaderless(cluster, [leaderless_reports[key] for key in leaderless_keys], settling_seconds)
+
+
+def _report_leaderless(
+    cluster: Cluster, leaderless_consumers: list[dict[str, Consumer]], settling_seconds: int
+) -> Iterator[Finding | Gap]:
+    """Yield a finding for each consumer that has no leader. Each consumer is given as its reports, by node.
+
+    If a server has started within ``settling_seconds``, an election may still be under way. Yield gaps instead then.
+    """
+    if not leaderless_consumers:
         return
-    # a server that has just started may still be electing, so the state is then unknown
     election_gaps = tuple(electing(cluster, settling_seconds))
     if election_gaps:
         yield from election_gaps
         return
-    for key in leaderless_keys:
-        reports_by_node = leaderless_reports[key]
+    for reports_by_node in leaderless_consumers:
         first_report = next(iter(reports_by_node.values()))
         yield _unhealthy_finding(cluster, first_report, tuple(sorted(reports_by_node)), "has no leader", "no leader")
 
@@ -263,14 +278,8 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
     """
     gaps = tuple(consumer_gaps(cluster))
     yield from gaps
-    # the clients of a server that has just restarted may not be back yet
     restarted_nodes = {node.name for node in cluster.nodes if is_young(cluster, node.name, _RECONNECT_SECONDS)}
-    unused_by_stream: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
-    for node, consumer in led_consumers(cluster):
-        if consumer.has_client or node in restarted_nodes:
-            continue
-        if reported_at(cluster, node) - consumer.active_at >= idle_seconds:
-            unused_by_stream.setdefault((consumer.account, consumer.stream), []).append((node, consumer))
+    unused_by_stream = _unused_consumers(cluster, restarted_nodes, idle_seconds)
 
     is_count_partial = bool(gaps or restarted_nodes)
     for (account, stream), unused in sorted(unused_by_stream.items()):
@@ -278,6 +287,23 @@ def consumers_abandoned(cluster: Cluster, *, most: int = 100, idle_seconds: floa
         # each new leader restarts the timer that removes an ephemeral consumer, so very many of them count too
         if persistent_count > most or len(unused) > _EPHEMERAL_FACTOR * most:
             yield _abandoned_finding(cluster, account, stream, unused, is_count_partial=is_count_partial)
+
+
+def _unused_consumers(
+    cluster: Cluster, restarted_nodes: set[str], idle_seconds: float
+) -> dict[tuple[str, str], list[tuple[str, Consumer]]]:
+    """Return the consumers that have no client and were idle for ``idle_seconds``, by account and stream.
+
+    Each consumer comes with the node that leads it. Consumers on the ``restarted_nodes`` are left out, because their
+    clients may not have reconnected yet.
+    """
+    unused_by_stream: dict[tuple[str, str], list[tuple[str, Consumer]]] = {}
+    for node, consumer in led_consumers(cluster):
+        if consumer.has_client or node in restarted_nodes:
+            continue
+        if reported_at(cluster, node) - consumer.active_at >= idle_seconds:
+            unused_by_stream.setdefault((consumer.account, consumer.stream), []).append((node, consumer))
+    return unused_by_stream
 
 
 def _is_persistent(consumer: Consumer) -> bool:

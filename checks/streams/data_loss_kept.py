@@ -19,6 +19,7 @@ from symphony_doctor.api import (
     Risk,
     Seen,
     Severity,
+    Store,
     StreamKey,
     Subject,
     check,
@@ -65,31 +66,45 @@ def streams_kept(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.STORE)
     uncompared_points = []
     for node in cluster.nodes:
-        if not isinstance(node.store, Seen):
-            continue
-        store = node.store.value
-        # a second copy is a kept copy with other messages than the stream in the cluster; ``streams`` is ``None`` if a
-        # directory could not be read
-        for point in (*store.restore_points, *store.second_copies):
-            if point.streams is None:
-                yield Gap(node.name, Missing.of(Reason.UNKNOWN, point.path, detail="the streams that the doctor kept"))
-        # the doctor removes a restore point once it has found nothing missing, so these were not compared yet
-        uncompared_points += [
-            EvidenceEntry(node.name, point.path, "removed after a comparison", "not compared")
-            for point in store.restore_points
-            if point.streams and not _lost_streams_in(point)
-        ]
-        second_copies = {(node.name, copy.path): _lost_streams_in(copy) for copy in store.second_copies if copy.streams}
-        if second_copies:
-            yield _second_copies_finding(node.name, second_copies)
+        if isinstance(node.store, Seen):
+            yield from _unreadable_copies(node.name, node.store.value)
+            yield from _report_second_copies(node.name, node.store.value)
+            uncompared_points += _uncompared_restore_points(node.name, node.store.value)
 
-    # the restore of lost streams compares all other restore points too, so these need no finding of their own
-    # ``lost`` has the streams of restore points of which a server has deleted data
+    # these are the streams in restore points of which a server has deleted data
     lost = lost_streams(cluster)
     if lost:
+        # the repair of lost streams also compares all other restore points, so those need no finding of their own
         yield _deleted_data_finding(cluster, lost)
     elif uncompared_points:
         yield _uncompared_finding(uncompared_points)
+
+
+def _unreadable_copies(node_name: str, store: Store) -> Iterator[Gap]:
+    """Yield a gap for each restore point or second copy beside a store whose directory could not be read."""
+    for point in (*store.restore_points, *store.second_copies):
+        if point.streams is None:
+            yield Gap(node_name, Missing.of(Reason.UNKNOWN, point.path, detail="the streams that the doctor kept"))
+
+
+def _report_second_copies(node_name: str, store: Store) -> Iterator[Finding]:
+    """Yield one finding if the doctor has kept copies beside a store that have other messages than the cluster."""
+    second_copies = {(node_name, copy.path): _lost_streams_in(copy) for copy in store.second_copies if copy.streams}
+    if second_copies:
+        yield _second_copies_finding(node_name, second_copies)
+
+
+def _uncompared_restore_points(node_name: str, store: Store) -> list[EvidenceEntry]:
+    """Return an entry for each restore point beside a store that has streams, none of which is marked as lost.
+
+    The doctor removes a restore point once it has compared it with the cluster and found nothing missing. So a restore
+    point that remains without a loss was not compared yet.
+    """
+    return [
+        EvidenceEntry(node_name, point.path, "removed after a comparison", "not compared")
+        for point in store.restore_points
+        if point.streams and not _lost_streams_in(point)
+    ]
 
 
 def lost_streams(cluster: Cluster) -> _StreamsByPlace:

@@ -32,6 +32,7 @@ from symphony_doctor.api import (
     plural,
 )
 from symphony_doctor.internal_api import (
+    MetaStore,
     awaits_copy,
     gaps_of,
     held_by,
@@ -91,25 +92,40 @@ def empty_majority(cluster: Cluster) -> Iterator[Finding | Gap]:
         detail = f"a replica of {stream_names(prediction.maybe_outvoted)} has more messages than its leader"
         yield Gap(None, Missing.of(Reason.UNCONFIRMED, detail=detail))
 
-    # Case 2: an interrupted repair has left the marker file unfinished-copy on the nodes that were to get a copy of a
-    # store.
-    marked = [node for node in cluster.nodes if awaits_copy(node)]
-    # a node that was started by hand and follows a leader is filled by replication
-    joined = [node for node in marked if node.is_up and _has_joined(cluster, prediction, node)]
-    # so its marker is a mere leftover, unless a replica has or may have more messages than its leader
+    # Case 2: a repair was interrupted before it had copied a store to all empty nodes.
+    joined, waiting = _nodes_with_marker(cluster, prediction)
+    # the marker on a node that has joined is a mere leftover, unless a replica may have more messages than its leader
     if not prediction.outvoted and not prediction.maybe_outvoted:
         yield from map(_left_marker_finding, joined)
-    waiting = [node for node in marked if node not in joined]
     if waiting:
         yield _unfinished_copy_finding(cluster, prediction, waiting)
         return
 
     # Case 3: the election is still to come, and the empty nodes would win it.
-    empty = prediction.empty_majority
-    # a directory without storage/ may be a mere copy of the configuration, so the state of its server must be known
-    are_states_known = all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty)
-    if empty and are_states_known:
+    if _is_majority_certainly_empty(cluster, prediction):
         yield _empty_majority_finding(cluster, prediction)
+
+
+def _nodes_with_marker(cluster: Cluster, prediction: Prediction) -> tuple[list[Node], list[Node]]:
+    """Return the nodes with the file unfinished-copy in two lists: those that have joined the cluster, and the rest.
+
+    A repair leaves this marker on each node that is to get a copy of a store. If the operator has started such a node
+    by hand and it follows a leader, replication fills its store. The rest still wait for the copy.
+    """
+    marked = [node for node in cluster.nodes if awaits_copy(node)]
+    joined = [node for node in marked if node.is_up and _has_joined(cluster, prediction, node)]
+    waiting = [node for node in marked if node not in joined]
+    return joined, waiting
+
+
+def _is_majority_certainly_empty(cluster: Cluster, prediction: Prediction) -> bool:
+    """Tell whether nodes with empty stores would win the election, and it is known for each whether its server runs.
+
+    A directory without storage/ may be only a copy of a node's configuration, so it does not prove an empty store.
+    """
+    empty = prediction.empty_majority
+    are_states_known = all(isinstance(node.running, Seen) for node in cluster.nodes if node.name in empty)
+    return bool(empty) and are_states_known
 
 
 def _has_joined(cluster: Cluster, prediction: Prediction, node: Node) -> bool:
@@ -152,8 +168,7 @@ def _unfinished_copy_finding(cluster: Cluster, prediction: Prediction, waiting: 
     a majority of nodes with empty stores.
     """
     targets = [node for node in cluster.nodes if node in waiting or node.name in prediction.empty_majority]
-    readable = [node for node in cluster.nodes if isinstance(node.store, Seen)]
-    sources = [node.name for node in readable if held_streams(node) and not awaits_copy(node)]
+    sources = _nodes_to_copy_from(cluster)
     names = listing(node.name for node in waiting)
     return node_finding(
         title=f"The copy of a store to {names} is not complete",
@@ -163,6 +178,12 @@ def _unfinished_copy_finding(cluster: Cluster, prediction: Prediction, waiting: 
         evidence=[_marker_evidence(node) for node in waiting],
         remedies=tuple(finish_copy(cluster, targets, _newest_first(cluster, sources))),
     )
+
+
+def _nodes_to_copy_from(cluster: Cluster) -> list[str]:
+    """Return the nodes whose store was read and has streams, and that do not wait for a copy themselves."""
+    readable = [node for node in cluster.nodes if isinstance(node.store, Seen)]
+    return [node.name for node in readable if held_streams(node) and not awaits_copy(node)]
 
 
 def _empty_majority_finding(cluster: Cluster, prediction: Prediction) -> Finding:
@@ -290,19 +311,29 @@ def mixed_restore(cluster: Cluster, *, seconds_apart: float = 20.0) -> Iterator[
     """
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAM_DIRECTORIES)
     running = [node.name for node in cluster.nodes if node.is_up]
-    # once a majority runs, the election has decided; and DL002 reports a store that a repair has not finished copying
-    if len(running) >= cluster.majority or any(awaits_copy(node) for node in cluster.nodes):
-        return
+    if len(running) >= cluster.majority:
+        return  # the election has already decided which data stays
+    if any(awaits_copy(node) for node in cluster.nodes):
+        return  # a repair has not finished copying a store, and check DL002 reports that
     stores = {node.name: node.store.value for node in cluster.nodes if isinstance(node.store, Seen)}
-    # the copies with data that the majority lacks, by node and then by stream
-    newer_copies: dict[str, dict[StreamKey, _NewerCopy]] = {}
-    # the majority can lack a whole stream that was created later, or the last messages of a stream
-    for copy in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
-        # the data of a running server is safe, because it votes in the next election
-        if copy.node not in running:
-            newer_copies.setdefault(copy.node, {})[copy.stream] = copy
+    newer_copies = _newer_copies_at_risk(cluster, stores, running, seconds_apart)
     if newer_copies:
         yield _mixed_restore_finding(cluster, stores, newer_copies)
+
+
+def _newer_copies_at_risk(
+    cluster: Cluster, stores: Mapping[str, Store], running_nodes: list[str], seconds_apart: float
+) -> dict[str, dict[StreamKey, _NewerCopy]]:
+    """Return the replicas that have data which the majority lacks, by node and then by stream.
+
+    The majority can lack a whole stream that was created later, or the last messages of a stream. The replicas on
+    ``running_nodes`` are not at risk, because a running server votes in the next election.
+    """
+    newer_copies: dict[str, dict[StreamKey, _NewerCopy]] = {}
+    for copy in (*_later_streams(cluster, stores), *_later_messages(cluster, stores, seconds_apart)):
+        if copy.node not in running_nodes:
+            newer_copies.setdefault(copy.node, {})[copy.stream] = copy
+    return newer_copies
 
 
 def _mixed_restore_finding(
@@ -316,7 +347,7 @@ def _mixed_restore_finding(
     newest_node = max(newer_copies, key=lambda name: (len(newer_copies[name]), name))
     others = tuple(name for name in sorted(stores) if name != newest_node)
     streams = sorted(newer_copies[newest_node])
-    # of five nodes, two can have the same newer streams
+    # in a cluster of five nodes, two nodes can have the same newer streams and still be a minority
     newest_nodes = [name for name, copies in sorted(newer_copies.items()) if not copies.keys().isdisjoint(streams)]
     outvoting = [name for name in others if name not in newest_nodes]
     evidence: list[EvidenceEntry] = []
@@ -368,12 +399,18 @@ def _later_messages(cluster: Cluster, stores: Mapping[str, Store], seconds_apart
         ]
         does_majority_lack = 2 * len(lacking) > replicas
         if replicas > 1 and does_majority_lack:
-            expected = f"{key.name} up to {newest.last_sequence}"
-            evidence = tuple(
-                EvidenceEntry(name, stores[name].path, expected, f"up to {positions[name].last_sequence}")
-                for name in sorted(positions)
-            )
-            yield _NewerCopy(newest_node, key, evidence)
+            yield _NewerCopy(newest_node, key, _last_sequence_evidence(stores, key, positions, newest))
+
+
+def _last_sequence_evidence(
+    stores: Mapping[str, Store], stream: StreamKey, positions: Mapping[str, Position], newest: Position
+) -> tuple[EvidenceEntry, ...]:
+    """Return an entry for each node that compares the last sequence of its replica with that of the newest one."""
+    expected = f"{stream.name} up to {newest.last_sequence}"
+    return tuple(
+        EvidenceEntry(name, stores[name].path, expected, f"up to {positions[name].last_sequence}")
+        for name in sorted(positions)
+    )
 
 
 def _positions_by_stream(stores: Mapping[str, Store]) -> dict[StreamKey, dict[str, Position]]:
@@ -404,30 +441,24 @@ def _lacks_newest(copy: Position, newest: Position, seconds_apart: float, *, kee
 
 
 def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_NewerCopy]:
-    """Yield the copies of streams that were created after the newest state of the meta group that a majority has.
+    """Yield the replicas of streams that were created after the newest state of the meta group that a majority has.
 
-    ``stores`` are by node name. Yield nothing if they belong to different meta groups, or if fewer than a quorum of the
-    states were read.
+    ``stores`` are by node name. Suppose that three nodes have the meta group's log up to index 90, 70 and 60. Two nodes
+    are a quorum, so a quorum has reached 70. Only the first node knows a stream that was created at index 80.
     """
-    meta_states = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
-    # stores of one meta group have the same system account
-    system_accounts = {state.system_account for state in meta_states.values()}
-    if len(system_accounts) != 1:
+    meta_states = _states_of_one_meta_group(stores)
+    if not meta_states:
         return
     newest_first = sorted(meta_states, key=lambda name: -meta_states[name].index)
     newest_state = meta_states[newest_first[0]]
     quorum = newest_state.size // 2 + 1
     if len(newest_first) < quorum:
-        return
-    # the first quorum - 1 nodes are too few to decide; the next one has the newest state that a quorum has reached
+        return  # too few states were read to know that of the majority
     newer_minority = newest_first[: quorum - 1]
     older_nodes = newest_first[quorum - 1 :]
-    majority_state = meta_states[older_nodes[0]]
-    # the streams that the majority knows could not be read
-    if majority_state.assignments is None:
+    later_streams = _streams_assigned_since(meta_states[older_nodes[0]], newest_state)
+    if later_streams is None:
         return
-    later_streams = {StreamKey(assigned.account, assigned.stream) for assigned in newest_state.assignments or ()}
-    later_streams -= {StreamKey(assigned.account, assigned.stream) for assigned in majority_state.assignments}
     for name in newer_minority:
         # a directory proves that the stream existed: it is created only after a majority has stored the assignment
         for key in later_streams & held_by(cluster, name):
@@ -436,3 +467,22 @@ def _later_streams(cluster: Cluster, stores: Mapping[str, Store]) -> Iterator[_N
                 EvidenceEntry(other, stores[other].path, expected, "not known yet") for other in older_nodes
             )
             yield _NewerCopy(name, key, evidence)
+
+
+def _states_of_one_meta_group(stores: Mapping[str, Store]) -> dict[str, MetaStore]:
+    """Return the state of the meta group in each store where it was read, by node.
+
+    The result is empty if the stores have different system accounts, since they then belong to different meta groups.
+    """
+    meta_states = {name: store.meta.value for name, store in stores.items() if isinstance(store.meta, Seen)}
+    system_accounts = {state.system_account for state in meta_states.values()}
+    return meta_states if len(system_accounts) == 1 else {}
+
+
+def _streams_assigned_since(older: MetaStore, newer: MetaStore) -> set[StreamKey] | None:
+    """Return the streams that only the newer state of the meta group has; ``None`` if the older one was unreadable."""
+    if older.assignments is None:
+        return None
+    streams = {StreamKey(assigned.account, assigned.stream) for assigned in newer.assignments or ()}
+    streams -= {StreamKey(assigned.account, assigned.stream) for assigned in older.assignments}
+    return streams

@@ -23,7 +23,7 @@ from symphony_doctor.api import (
     preflight_scaling,
     quorum_of,
 )
-from symphony_doctor.internal_api import cluster_finding, gaps_of, is_new, node_finding, reported_at
+from symphony_doctor.internal_api import MetaStore, cluster_finding, gaps_of, is_new, node_finding, reported_at
 
 from ..common.causes import DIVIDED, DOWN, ISOLATED, anywhere
 from ..common.streams import running_meta_stores, subject_of
@@ -104,16 +104,13 @@ def _runs_clustered_jetstream(node: Node) -> bool:
 
 
 def _non_peers_by_meta_logs(cluster: Cluster) -> list[Node]:
-    """Return the nodes with JetStream that most logs of the meta group do not list as peers, and that have no streams.
+    """Return the nodes that should be peers of the meta group, but that most of its logs on disk do not list.
 
-    Only a log that names all its peers counts. A node must have responded to a ping, which shows that it has routes.
+    Only a log that names all its peers counts. A node to which some stream is assigned is left out.
     """
     logs = [log.value for _, log in running_meta_stores(cluster) if len(log.value.peers) == log.value.size]
     non_peers = []
-    for node in cluster.nodes:
-        has_jetstream = isinstance(node.jetstream_enabled, Seen) and node.jetstream_enabled.value
-        if not isinstance(node.ping, Seen) or not has_jetstream:
-            continue
+    for node in filter(_should_be_meta_peer, cluster.nodes):
         logs_without_node = sum(peer_id(node.peer_name) not in log.peers for log in logs)
         is_missing_in_most = 2 * logs_without_node > len(logs)
         if is_missing_in_most and not any(node.name in stream.assigned for stream in cluster.streams):
@@ -121,13 +118,18 @@ def _non_peers_by_meta_logs(cluster: Cluster) -> list[Node]:
     return non_peers
 
 
+def _should_be_meta_peer(node: Node) -> bool:
+    """Tell whether a node has JetStream, and has responded to a ping, which shows that it has routes."""
+    has_jetstream = isinstance(node.jetstream_enabled, Seen) and node.jetstream_enabled.value
+    return has_jetstream and isinstance(node.ping, Seen)
+
+
 def _streams_with_too_few_assigned(cluster: Cluster) -> Iterator[Stream]:
     """Yield the streams to which the newest log of the meta group assigns fewer peers than they have replicas.
 
     Yield nothing unless all nodes are peers, so that each could take a replica.
     """
-    logs = [log.value for _, log in running_meta_stores(cluster) if log.value.assignments]
-    newest_log = max(logs, key=lambda log: log.index, default=None)
+    newest_log = _newest_meta_log(cluster)
     if newest_log is None or len(newest_log.peers) < cluster.size:
         return
     for assignment in newest_log.assignments or ():
@@ -135,10 +137,15 @@ def _streams_with_too_few_assigned(cluster: Cluster) -> Iterator[Stream]:
         if not could_have_more_peers:
             continue
         stream = cluster.stream(assignment.account, assignment.stream)
-        # ``stream.assigned`` has only the peers that could be matched to a node
-        are_peers_known_nodes = stream is not None and len(stream.assigned) == len(assignment.peers) > 0
-        if stream is not None and are_peers_known_nodes:
+        # ``stream.assigned`` has only the peers that are known nodes, so equal lengths mean that no peer is unknown
+        if stream is not None and len(stream.assigned) == len(assignment.peers) > 0:
             yield stream
+
+
+def _newest_meta_log(cluster: Cluster) -> MetaStore | None:
+    """Return the newest log of the meta group that assigns any streams, among those on the disks of running nodes."""
+    logs = [log.value for _, log in running_meta_stores(cluster) if log.value.assignments]
+    return max(logs, key=lambda log: log.index, default=None)
 
 
 def _leader_reports_too_few(cluster: Cluster, stream: Stream) -> bool:

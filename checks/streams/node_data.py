@@ -13,6 +13,7 @@ from symphony_doctor.api import (
     Remedy,
     Seen,
     Severity,
+    Stream,
     Token,
     check,
     plural,
@@ -127,39 +128,45 @@ def store_torn(cluster: Cluster) -> Iterator[Finding | Gap]:
     yield from gaps_of(cluster, Kind.STORE, Kind.STREAMS)
     damages = StoreDamages(cluster)
     for node in cluster.nodes:
-        # a copy of the node's directory can lack any part, so only the directory of the running server counts
-        is_live_store = node.is_up and (isinstance(node.instance, Seen) or isinstance(node.pod, Seen))
         has_vanished = has_vanished_store(node)
-        if not is_live_store and not has_vanished:
-            # nothing reliable is known about this store
+        if not _is_live_store(node) and not has_vanished:
             continue
         damage = damages.of(node)
         # a server without valid JWTs of the accounts may never have created their streams
-        if not damage.exists or _lacks_only_jwts(cluster, node, damage):
-            continue
+        if damage.exists and not _lacks_only_jwts(cluster, node, damage):
+            yield from _report_torn_store(cluster, node, damage, has_vanished=has_vanished)
 
-        # ``obstacle`` is the reason why the node cannot be rebuilt. For a vanished store, the reason may only be that
-        # the other stores were not read, so the remedy is then to read them.
-        read_other_stores: tuple[Remedy, ...] = ()
-        if has_vanished and damage.obstacle:
-            read_other_stores = read_first(cluster, Kind.STORE, "which stores are intact")
-        # a stream with interest retention needs the repair of JS002 before its node can be rebuilt
-        needs_whole_rebuild = has_vanished and not _has_interest_stream(cluster, damage)
-        concerns_whole_node = read_other_stores or needs_whole_rebuild
-        # JS002 reports missing directories of single streams, with a remedy for each
-        if not concerns_whole_node and _is_left_to_js002(cluster, node, damage):
-            continue
 
-        remedy = rebuild(cluster, node) if damage.can_refill else read_other_stores
-        state = "is incomplete" if _has_content(node) else "has vanished"
-        yield node_finding(
-            title=f"The store of {node.name} {state}",
-            detail=f"{damage.store} lacks {_describe_missing_parts(damage)}. "
-            f"A plain restart of {node.name} can lose messages.",
-            evidence=list(_evidence(node, damage))[:_MAX_EVIDENCE],
-            # without a safe repair, the advice is to keep the server running
-            remedies=remedy or _keep_running(node, damage),
-        )
+def _is_live_store(node: Node) -> bool:
+    """Tell whether the store that was read is the one that a running server uses. A copy of it can lack any part."""
+    return node.is_up and (isinstance(node.instance, Seen) or isinstance(node.pod, Seen))
+
+
+def _report_torn_store(cluster: Cluster, node: Node, damage: StoreDamage, *, has_vanished: bool) -> Iterator[Finding]:
+    """Yield the finding on the damaged store of a node, unless the check for missing replicas (JS002) handles it."""
+    # A vanished store may be impossible to rebuild only because the other stores were not read. ``obstacle`` is the
+    # reason against the rebuild, and the remedy is then to read those stores.
+    read_other_stores: tuple[Remedy, ...] = ()
+    if has_vanished and damage.obstacle:
+        read_other_stores = read_first(cluster, Kind.STORE, "which stores are intact")
+    # a stream with interest retention needs the repair of JS002 before its node can be rebuilt
+    needs_whole_rebuild = has_vanished and not _has_interest_stream(cluster, damage)
+    concerns_whole_node = read_other_stores or needs_whole_rebuild
+    if concerns_whole_node or not _is_left_to_js002(cluster, node, damage):
+        remedies = rebuild(cluster, node) if damage.can_refill else read_other_stores
+        yield _torn_store_finding(node, damage, remedies)
+
+
+def _torn_store_finding(node: Node, damage: StoreDamage, remedies: Remedy | tuple[Remedy, ...] | None) -> Finding:
+    """Return the finding on an incomplete or vanished store. Without remedies, it advises to keep the server up."""
+    state = "is incomplete" if _has_content(node) else "has vanished"
+    return node_finding(
+        title=f"The store of {node.name} {state}",
+        detail=f"{damage.store} lacks {_describe_missing_parts(damage)}. "
+        f"A plain restart of {node.name} can lose messages.",
+        evidence=list(_evidence(node, damage))[:_MAX_EVIDENCE],
+        remedies=remedies or _keep_running(node, damage),
+    )
 
 
 def _keep_running(node: Node, damage: StoreDamage) -> Remedy:
@@ -176,27 +183,30 @@ def _has_interest_stream(cluster: Cluster, damage: StoreDamage) -> bool:
 
 
 def _is_left_to_js002(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:
-    """Tell whether JS002 reports the damage of a store, and has the better remedies: those for each stream.
+    """Tell whether the damage of a store is better repaired stream by stream than by a rebuild of the whole node.
 
-    That is so if the node cannot be rebuilt and a stream's directory is missing. Or if only directories of streams
-    are missing, and they need no rebuild.
-
-    JS002 is the check for a stream that is missing on a node. A rebuild is not needed if just one stream is missing, or
-    if the server has never started any of them.
+    Check JS002 reports each stream whose directory is missing on a node, and offers a remedy for that stream. It takes
+    over if the node cannot be rebuilt, or if only whole directories are missing and they need no rebuild.
     """
     candidates = (cluster.stream(torn.key.account, torn.key.name) for torn in damage.streams)
     streams = [stream for stream in candidates if stream]
     lacks_directory = [node.name not in stream.directories for stream in streams]
-    if damage.obstacle:  # the reason why the node cannot be rebuilt
+    cannot_be_rebuilt = bool(damage.obstacle)
+    if cannot_be_rebuilt:
         return any(lacks_directory)
-    # more than whole directories of streams is missing: files of the meta group, or parts of a stream
-    if damage.is_meta_torn or not all(lacks_directory):
-        return False
-    # a server that never started these replicas creates them without a restart
+    lacks_only_directories = not damage.is_meta_torn and all(lacks_directory)
+    return lacks_only_directories and _needs_no_rebuild(node, streams)
+
+
+def _needs_no_rebuild(node: Node, missing_streams: list[Stream]) -> bool:
+    """Tell whether a node lacks only one stream, or only streams that its server has never started.
+
+    A server creates a replica that it has never started without a restart.
+    """
     was_never_started = isinstance(node.jetstream, Seen) and not any(
-        node.name in stream.listed_by for stream in streams
+        node.name in stream.listed_by for stream in missing_streams
     )
-    return len(streams) == 1 or was_never_started
+    return len(missing_streams) == 1 or was_never_started
 
 
 def _lacks_only_jwts(cluster: Cluster, node: Node, damage: StoreDamage) -> bool:

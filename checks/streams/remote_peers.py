@@ -9,6 +9,7 @@ from symphony_doctor.api import (
     Gap,
     Iterator,
     Kind,
+    Quorum,
     Remedy,
     Seen,
     Severity,
@@ -65,10 +66,7 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
         advice = "Check the gateways and the servers of the other clusters, and remove no peer that will return"
     else:
         advice = "Check that this is intended: independent clusters need leaf nodes with separate domains"
-    evidence = []
-    for peer in quorum.remote:
-        state = "active" if peer in quorum.remote_up else "unreachable"
-        evidence.append(EvidenceEntry(peer.name, "JSZ, meta_cluster", "a node", state))
+    evidence = _remote_peer_evidence(quorum)
 
     remote_clusters = listing(_gateway_names(cluster)) or "other clusters"
     remote_names = listing(peer.name for peer in quorum.remote)
@@ -85,6 +83,15 @@ def meta_remote_peers(cluster: Cluster) -> Iterator[Finding | Gap]:
         remedies=Remedy(advice, (report("gateways"), REPORT_JETSTREAM)),
         severity=Severity.ERROR if lacks_quorum else None,
     )
+
+
+def _remote_peer_evidence(quorum: Quorum) -> list[EvidenceEntry]:
+    """Return an entry for each peer of the meta group behind a gateway, which says whether that peer is reachable."""
+    evidence = []
+    for peer in quorum.remote:
+        state = "active" if peer in quorum.remote_up else "unreachable"
+        evidence.append(EvidenceEntry(peer.name, "JSZ, meta_cluster", "a node", state))
+    return evidence
 
 
 def _gateway_names(cluster: Cluster) -> list[str]:

@@ -121,14 +121,10 @@ def _finding(stream: Stream, state: StreamState, faults: Mapping[str, _Fault], r
     condition = "not healthy"
     if is_recovering:
         condition = "catching up" if all(fault.catching_up for fault in faults.values()) else "not current yet"
-    starting = [name for name in names if faults[name].is_starting]
-    replica_count = len(state.replicas) + 1  # the leader does not list itself
     return node_finding(
         title=f"{verb(len(names), 'The replica', 'The replicas')} of stream {stream.name} on {listing(names)} "
         f"{verb(len(names), 'is', 'are')} {condition}",
-        detail=f"{len(names)} of {plural(replica_count, 'replica')} {verb(len(names), 'is', 'are')} missing, "
-        f"unreachable or out of sync. The leader is {state.leader}."
-        + (f" {listing(starting)} {verb(len(starting), 'has', 'have')} just started." if starting else ""),
+        detail=_describe_faulty_replicas(state, faults),
         subject=subject_of(stream),
         nodes=names,
         evidence=(
@@ -138,6 +134,19 @@ def _finding(stream: Stream, state: StreamState, faults: Mapping[str, _Fault], r
         # ``None`` keeps the severity of the check, an error
         severity=Severity.WARNING if is_recovering else None,
     )
+
+
+def _describe_faulty_replicas(state: StreamState, faults: Mapping[str, _Fault]) -> str:
+    """Say how many replicas of a stream are faulty, which server leads it, and which faulty nodes have just started."""
+    replica_count = len(state.replicas) + 1  # the leader does not list itself
+    detail = (
+        f"{len(faults)} of {plural(replica_count, 'replica')} {verb(len(faults), 'is', 'are')} missing, "
+        f"unreachable or out of sync. The leader is {state.leader}."
+    )
+    starting = [name for name in sorted(faults) if faults[name].is_starting]
+    if starting:
+        detail += f" {listing(starting)} {verb(len(starting), 'has', 'have')} just started."
+    return detail
 
 
 class _FaultFinder:

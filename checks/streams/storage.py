@@ -92,26 +92,37 @@ def storage_nearly_full(
     yield from _account_limit_findings(cluster, most_percent, full_percent)
     for name, jetstream in sorted(servers.items()):
         yield from _server_limit_findings(cluster, name, jetstream, most_percent, full_percent)
-    for stream in cluster.streams:
-        # only the leader's report counts, and a stream that discards its old messages never becomes full
-        if stream.state is not None and stream.by_leader and retention.refuses_when_full(stream.config):
-            yield from _stream_limit_findings(cluster, stream, stream.state, most_percent, full_percent)
+    yield from _nearly_full_streams(cluster, most_percent, full_percent)
 
     for name, store in sorted(stores.items()):
         node = node_of(cluster, name)
         disk = store.value.disk
-        # the checks on nodes that are down report a full disk as the reason
+        # if a full disk has stopped the node, the check for nodes that are down reports that as the reason
         if _has_stopped_for_full_disk(node) or disk is None:
             continue
         lacks_space = disk.used_percent >= most_percent and disk.free < least_free_bytes
         lacks_inodes = disk.used_files_percent >= most_percent and disk.free_files < least_free_files
         if lacks_space:
-            states = servers[name].value.streams if name in servers else ()
-            states_on_disk = [state for state in states if state.config.is_file]
-            largest = _largest_streams_text(cluster, states_on_disk, disk.size - disk.free)
+            largest = _largest_streams_text(cluster, _streams_on_disk(node), disk.size - disk.free)
             yield _full_disk_finding(node, store.value, disk, full_percent, largest)
         elif lacks_inodes:
             yield _few_inodes_finding(node, store.value, disk, full_percent)
+
+
+def _nearly_full_streams(cluster: Cluster, most_percent: float, full_percent: float) -> Iterator[Finding]:
+    """Yield the findings on streams that have used ``most_percent`` of a limit, according to their leader.
+
+    A stream that discards its old messages never becomes full, so only streams that refuse new messages count.
+    """
+    for stream in cluster.streams:
+        if stream.state is not None and stream.by_leader and retention.refuses_when_full(stream.config):
+            yield from _stream_limit_findings(cluster, stream, stream.state, most_percent, full_percent)
+
+
+def _streams_on_disk(node: Node) -> list[StreamState]:
+    """Return the streams with file storage that the server of a node reports; empty if there is no report."""
+    states = node.jetstream.value.streams if isinstance(node.jetstream, Seen) else ()
+    return [state for state in states if state.config.is_file]
 
 
 def _has_stopped_for_full_disk(node: Node) -> bool:
@@ -263,30 +274,14 @@ def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent:
 
     From ``full_percent`` on, the finding is an error instead of a warning.
     """
-    # all three tables are keyed by the account, and by whether the storage is on disk
-    limits: dict[tuple[str, bool], int] = {}
-    for account in cluster.accounts:
-        if account.token.max_memory > 0:
-            limits[account.key, False] = account.token.max_memory
-        if account.token.max_file > 0:
-            limits[account.key, True] = account.token.max_file
-    states: dict[tuple[str, bool], list[StreamState]] = {key: [] for key in limits}
-    bytes_by_leader: dict[tuple[str, bool], Counter[str]] = {key: Counter() for key in limits}
-    for stream in cluster.streams:
-        key = (stream.account, stream.config.is_file)
-        # only a state that the stream's leader has reported counts
-        if key in limits and stream.state is not None and stream.by_leader:
-            states[key].append(stream.state)
-            bytes_by_leader[key][stream.state.leader] += stream.state.stored_bytes * stream.config.num_replicas
-
-    for key, limit in limits.items():
-        account_key, is_file = key
-        stored_bytes = sum(bytes_by_leader[key].values())
+    for (account_key, is_file), usage in _usage_of_account_limits(cluster).items():
+        limit = usage.limit
+        stored_bytes = sum(usage.bytes_by_leader.values())
         percent = 100 * stored_bytes / limit
         if percent < most_percent:
             continue
         kind = "disk" if is_file else "memory"
-        largest = _largest_streams_text(cluster, states[key], stored_bytes, all_replicas=True)
+        largest = _largest_streams_text(cluster, usage.streams, stored_bytes, all_replicas=True)
         expected = f"less than {most_percent:g} % of {limit} in total"
         yield node_finding(
             title=f"Account {account_words(cluster, account_key)} is at {percent:.0f} % of its {kind} limit: "
@@ -296,7 +291,7 @@ def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent:
             subject=Subject("account", account_key),
             evidence=(
                 EvidenceEntry(leader, "JSZ", expected, f"{size}, all replicas together")
-                for leader, size in sorted(bytes_by_leader[key].items())
+                for leader, size in sorted(usage.bytes_by_leader.items())
             ),
             remedies=Remedy(
                 "Reissue the account's JWT with a larger limit and push it to all servers, or remove data that is "
@@ -306,6 +301,34 @@ def _account_limit_findings(cluster: Cluster, most_percent: float, full_percent:
             severity=_severity(percent, full_percent),
             decision="Decide whether to raise the limit of the account or to delete data",
         )
+
+
+class _AccountUsage(NamedTuple):
+    """The memory or disk limit of one account in bytes, and the streams that count against it."""
+
+    limit: int
+    streams: list[StreamState]
+    bytes_by_leader: Counter[str]
+    """the size of all replicas of the streams that each server leads"""
+
+
+def _usage_of_account_limits(cluster: Cluster) -> dict[tuple[str, bool], _AccountUsage]:
+    """Return the usage of each storage limit in an account's JWT. The key is the account, and true for the disk limit.
+
+    A stream counts with all its replicas, and only if its leader has reported its size.
+    """
+    usages: dict[tuple[str, bool], _AccountUsage] = {}
+    for account in cluster.accounts:
+        for is_file, limit in ((False, account.token.max_memory), (True, account.token.max_file)):
+            if limit > 0:
+                usages[account.key, is_file] = _AccountUsage(limit, [], Counter())
+    for stream in cluster.streams:
+        key = (stream.account, stream.config.is_file)
+        if key in usages and stream.state is not None and stream.by_leader:
+            usage = usages[key]
+            usage.streams.append(stream.state)
+            usage.bytes_by_leader[stream.state.leader] += stream.state.stored_bytes * stream.config.num_replicas
+    return usages
 
 
 def _stream_limit_findings(

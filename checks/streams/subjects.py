@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from symphony_doctor.api import (
     Iterator,
     JetStream,
     Kind,
+    LogEvent,
     LogKind,
     Mapping,
     Missing,
@@ -91,15 +92,9 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     servers = yield from require(cluster, lambda node: node.jetstream)
     services_by_account, unreported_gaps = _index_services(servers)
-    for stream in cluster.streams:
-        # the subjects of buckets are reserved for them
-        if stream.name.startswith(("KV_", "OBJ_", "$")):
-            continue
-        subjects = own_subjects(stream.config)
-        if not subjects or retention.setting(stream.config, "no_ack"):
-            continue  # it acknowledges nothing
-        # unknown services matter only if some stream acknowledges messages, so the first such stream reports the gaps,
-        # once
+    for stream, subjects in _acknowledging_streams(cluster):
+        # Unknown services matter only if some stream acknowledges messages. So the gaps are reported at the first such
+        # stream, and then cleared.
         yield from unreported_gaps
         unreported_gaps.clear()
         services = _services_on(subjects, services_by_account.get(stream.account, {}))
@@ -108,6 +103,19 @@ def stream_takes_requests(cluster: Cluster) -> Iterator[Finding | Gap]:
         )
         if services or takes_symphony_requests:
             yield _takes_requests(cluster, stream, services)
+
+
+def _acknowledging_streams(cluster: Cluster) -> Iterator[tuple[Stream, tuple[str, ...]]]:
+    """Yield each stream that acknowledges the messages on its subjects, together with those subjects.
+
+    Buckets are left out, because their subjects are reserved for them.
+    """
+    for stream in cluster.streams:
+        if stream.name.startswith(("KV_", "OBJ_", "$")):
+            continue
+        subjects = own_subjects(stream.config)
+        if subjects and not retention.setting(stream.config, "no_ack"):
+            yield stream, subjects
 
 
 def _index_services(servers: Mapping[str, Seen[JetStream]]) -> tuple[dict[str, _ServiceIndex], list[Gap]]:
@@ -213,24 +221,44 @@ def filter_matches_nothing(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: `nats consumer info STREAM CONSUMER` or `nats stream info STREAM` shows that messages arrive.
     """
     yield from delivery_gaps(cluster)
-    # a link is a mirror or a source, with its filters and the stream that it copies from, its origin
+    # a link is a mirror or a source, with its filters and the stream that it copies from
     links = Links(cluster)
 
     @cache
-    # the result is ``None`` if the subjects are unknown, and then no filter counts as unmatched
     def subjects_of(account: str, name: str) -> tuple[str, ...] | None:
+        """Return the subjects of a stream; ``None`` if they are unknown, and then no filter counts as unmatched."""
         stream = cluster.stream(account, name)
         return links.subjects(stream) if stream is not None else None
 
+    yield from _consumers_with_unmatched_filter(cluster, subjects_of)
+    yield from _links_with_unmatched_filter(cluster, links, subjects_of)
+
+
+def _consumers_with_unmatched_filter(
+    cluster: Cluster, subjects_of: Callable[[str, str], tuple[str, ...] | None]
+) -> Iterator[Finding]:
+    """Yield a finding for each consumer with a filter that matches none of the subjects of its stream.
+
+    ``subjects_of`` returns the subjects of a stream, given its account and name. A consumer is not reported if none of
+    its filters matches, but it still has messages to deliver: those were stored before the subjects were changed.
+    """
     for reader in deliveries(cluster):
         consumer = reader.consumer
         filters = reader.delivery.filters
         subjects = subjects_of(consumer.account, consumer.stream) if filters else None
         unmatched = _unmatched_filters(filters, subjects)
-        # no filter matches any more, but the consumer still delivers messages from before the subjects changed
         is_draining = len(unmatched) == len(filters) and (consumer.waiting or consumer.unacknowledged)
         if unmatched and not is_draining:
             yield _consumer_finding(cluster, reader, unmatched, subjects or ())
+
+
+def _links_with_unmatched_filter(
+    cluster: Cluster, links: Links, subjects_of: Callable[[str, str], tuple[str, ...] | None]
+) -> Iterator[Finding]:
+    """Yield a finding for each mirror or source with a filter that matches no subject of the stream that it copies.
+
+    ``subjects_of`` returns the subjects of a stream, given its account and name.
+    """
     for stream in cluster.streams:
         if not _may_filter(stream.config):
             continue
@@ -384,13 +412,23 @@ def subject_not_served(cluster: Cluster) -> Iterator[Finding | Gap]:
         stream = cluster.stream(account, name)
         if stream is None or stream.state is None:
             continue  # without its state, its leader is unknown
-        leader = by_server_name(cluster).get(stream.state.leader)
-        missing_on_leader = [subscription for subscription in missing if leader and subscription.node == leader.name]
-        if missing_on_leader:
-            finding = _unserved_finding(cluster, stream, missing_on_leader, is_on_leader=True)
-            yield _with_logged_cause(cluster, stream, finding)
-        else:
-            yield _unserved_finding(cluster, stream, missing, is_on_leader=False)
+        yield _missing_subscriptions_finding(cluster, stream, stream.state.leader, missing)
+
+
+def _missing_subscriptions_finding(
+    cluster: Cluster, stream: Stream, leader_name: str, missing: list[_MissingSubscription]
+) -> Finding:
+    """Return the finding on the subscriptions of a stream that are missing on its leader, or else on other nodes.
+
+    The other nodes get these subscriptions from the leader through their routes. So if the leader lacks any, only the
+    leader is reported.
+    """
+    leader = by_server_name(cluster).get(leader_name)
+    missing_on_leader = [subscription for subscription in missing if leader and subscription.node == leader.name]
+    if not missing_on_leader:
+        return _unserved_finding(cluster, stream, missing, is_on_leader=False)
+    finding = _unserved_finding(cluster, stream, missing_on_leader, is_on_leader=True)
+    return _with_logged_cause(cluster, stream, finding)
 
 
 class _MissingSubscription(NamedTuple):
@@ -442,12 +480,7 @@ def _with_logged_cause(cluster: Cluster, stream: Stream, finding: Finding) -> Fi
 
     Older servers do that when an account has a connection limit. Only lines since the server's start count.
     """
-    logs, _ = current_logs(cluster)
-    closed = [
-        (node, event)
-        for node, event in recent_events(cluster, logs, LogKind.OTHER, math.inf)
-        if event.about == INTERNAL_CLIENT_CLOSED
-    ]
+    closed = _closed_internal_clients(cluster)
     closed_on_leader = [(node, event) for node, event in closed if node in finding.nodes]
     if not closed_on_leader:
         return finding
@@ -465,3 +498,10 @@ def _with_logged_cause(cluster: Cluster, stream: Stream, finding: Finding) -> Fi
         evidence=(*finding.evidence, *logged_lines(closed_on_leader, "no closed internal client")),
         remedies=remedies,
     )
+
+
+def _closed_internal_clients(cluster: Cluster) -> list[tuple[str, LogEvent]]:
+    """Return the log events in which a server has closed an internal client since its start, each with its node."""
+    logs, _ = current_logs(cluster)
+    events = recent_events(cluster, logs, LogKind.OTHER, math.inf)
+    return [(node, event) for node, event in events if event.about == INTERNAL_CLIENT_CLOSED]

@@ -66,17 +66,8 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     which a further node is ``expected``, and the possible ``aliases`` of known nodes.
     """
     all_members = list(members)
-    answering_names = {probe.value.server_name for probe in probes.values() if isinstance(probe, Seen)}
-    listed: dict[str, tuple[Listed, ...]] = {}
-    routes_by_node: dict[str, frozenset[str]] = {}
-    listeners = []
-    # collect the routes that each node lists, and the port on which it listens for routes
-    for member in all_members:
-        if (routes := _listed_routes(member)) is not None:
-            listed[member.node.name] = routes
-            routes_by_node[member.node.name] = frozenset(route.address for route in routes)
-        if (listener := _route_listener(member, answering_names)) is not None:
-            listeners.append(listener)
+    listed, routes_by_node = _configured_routes(all_members)
+    listeners = _route_listeners(all_members, probes)
     addresses = list(dict.fromkeys(route.address for route in chain.from_iterable(listed.values())))
 
     # resolve the addresses by greetings and configurations, then add to ``targets`` those for which only one node is
@@ -95,6 +86,24 @@ def map_routes(members: Iterable[NodeDraft], probes: Mapping[str, Evidence[Route
     # any other address may be the route of a node to itself
     aliases |= self_route_candidates(unexplained, targets, routes_by_node, listeners, probes)
     return RouteMap(listed, targets, expected, aliases)
+
+
+def _configured_routes(members: list[NodeDraft]) -> tuple[dict[str, tuple[Listed, ...]], dict[str, frozenset[str]]]:
+    """Return two tables by node: the routes that it lists, and only their addresses. Unknown lists are left out."""
+    listed: dict[str, tuple[Listed, ...]] = {}
+    addresses_by_node: dict[str, frozenset[str]] = {}
+    for member in members:
+        if (routes := _listed_routes(member)) is not None:
+            listed[member.node.name] = routes
+            addresses_by_node[member.node.name] = frozenset(route.address for route in routes)
+    return listed, addresses_by_node
+
+
+def _route_listeners(members: list[NodeDraft], probes: Probes) -> list[Listener]:
+    """Return where each node listens for routes, if that is known. ``probes`` are the greetings at route addresses."""
+    answering_names = {probe.value.server_name for probe in probes.values() if isinstance(probe, Seen)}
+    listeners = (_route_listener(member, answering_names) for member in members)
+    return [listener for listener in listeners if listener is not None]
 
 
 def _resolve_directly(
@@ -148,9 +157,7 @@ def _route_listener(member: NodeDraft, answering_names: set[str]) -> Listener | 
     config = member.node.nats_config
     server = member.node.server
     names = frozenset(name.lower() for name in (member.node.name, member.server_name) if name is not None)
-    has_answered = (
-        isinstance(server, Seen) or isinstance(member.node.greeting, Seen) or member.server_name in answering_names
-    )
+    has_answered = _has_answered(member, answering_names)
     if isinstance(config, Seen) and config.value.cluster and config.value.cluster.listen:
         block = config.value.cluster
         listen = config.value.cluster.listen
@@ -162,6 +169,12 @@ def _route_listener(member: NodeDraft, answering_names: set[str]) -> Listener | 
         # ``None`` is the advertised address, which only nats.config shows
         return Listener(member.node.name, names, specific_host, server.value.cluster_port, None, has_answered)
     return None
+
+
+def _has_answered(member: NodeDraft, answering_names: set[str]) -> bool:
+    """Tell whether a node's server has answered a request, or has greeted the doctor on its client or route port."""
+    node = member.node
+    return isinstance(node.server, Seen) or isinstance(node.greeting, Seen) or member.server_name in answering_names
 
 
 def _answering_node(
@@ -182,19 +195,23 @@ def _is_balancer(
 ) -> bool:
     """Tell whether an address is that of a load balancer, which has led the doctor to ``answering_node`` by chance.
 
-    It is if it is the only route of all nodes, and its port or its host is not that of the server that answered.
+    Two things must hold. All nodes list this address as their only route. And the port or the host of the address
+    does not belong to the server that answered there.
 
     ``probes`` has the greeting at each route address. ``listeners`` tell where each node listens for routes.
     """
     listener = next((listener for listener in listeners if listener.node == answering_node), None)
-    # the route of a single node proves nothing
-    is_only_route_of_all = len(routes_by_node) != 1 and all(routes == {address} for routes in routes_by_node.values())
-    if listener is None or not is_only_route_of_all:
+    if listener is None or not _is_only_route_of_all(address, routes_by_node):
         return False
     host, port = split(address)
     # in its greeting, a server lists its own client addresses as HOST:PORT
     hosts_of_server = {url.rpartition(":")[0].strip("[]") for url in probes[address].get().connect_urls}
     return port != listener.port or host not in hosts_of_server
+
+
+def _is_only_route_of_all(address: str, routes_by_node: RoutesByNode) -> bool:
+    """Tell whether every node lists this address and no other. The routes of just one node prove nothing."""
+    return len(routes_by_node) != 1 and all(routes == {address} for routes in routes_by_node.values())
 
 
 def _node_by_configuration(
@@ -209,19 +226,31 @@ def _node_by_configuration(
             return listener.node
     host, port = split(address)
     on_port = [listener for listener in listeners if listener.port == port]
-    on_host_and_port = [listener for listener in on_port if listener.host == host or listener.is_named(host)]
+    on_host_and_port = _listeners_on_host(on_port, host)
     if len(on_host_and_port) == 1:
         return on_host_and_port[0].node
-    if len(on_port) != 1:
-        return None
-    candidate = on_port[0].node
+    if len(on_port) == 1 and _does_port_identify(on_port[0].node, address, addresses, routes_by_node):
+        return on_port[0].node
+    return None
+
+
+def _listeners_on_host(listeners: list[Listener], host: str) -> list[Listener]:
+    return [listener for listener in listeners if listener.host == host or listener.is_named(host)]
+
+
+def _does_port_identify(candidate: str, address: str, addresses: list[str], routes_by_node: RoutesByNode) -> bool:
+    """Tell whether an address leads to the node ``candidate``, which is the only known node with that route port.
+
+    It does if the address is loopback, or if the candidate does not list it as a route. Otherwise the address usually
+    belongs to another node, because nodes on separate hosts may all use one port. It is the candidate's own then only
+    if other nodes list it too, and none of the cluster's other route ``addresses`` has this port.
+    """
+    host, port = split(address)
     listing_nodes = {node for node, routes in routes_by_node.items() if address in routes}
     if host in LOOPBACK_HOSTS or candidate not in listing_nodes:
-        return candidate
-    # Nodes on separate hosts may all use one port, so an address that the candidate lists is usually another node's.
-    # It is its own only if other nodes list it too, and no other address has this port.
+        return True
     is_only_address_with_port = sum(_port_of(other) == port for other in addresses) == 1
-    return candidate if is_only_address_with_port and listing_nodes != {candidate} else None
+    return is_only_address_with_port and listing_nodes != {candidate}
 
 
 def lacks_route_port(node: Node) -> bool:
@@ -265,10 +294,9 @@ def _has_mistyped_port(node: Node, address: str) -> bool:
 def _resolve_by_elimination(
     addresses: list[str], targets: dict[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
 ) -> None:
-    """Add to ``targets`` each address for which only one node is left, until no further address can be resolved.
+    """Find the node at each route address for which only one node is possible, and add it to ``targets``.
 
-    A node is ruled out if it has another port, has an address already, or lists this address: each node lists all
-    nodes but itself.
+    Each resolved address rules out its node for the other addresses, so the search repeats until it finds nothing new.
     """
     has_progressed = True
     while has_progressed:
@@ -276,16 +304,25 @@ def _resolve_by_elimination(
         for address in addresses:
             if address in targets:
                 continue
-            port = _port_of(address)
-            unplaced_nodes = [
-                listener.node
-                for listener in listeners
-                if listener.port == port and listener.node not in targets.values()
-            ]
-            candidates = [node for node in unplaced_nodes if address not in routes_by_node.get(node, ())]
+            candidates = _possible_nodes_at(address, targets, routes_by_node, listeners)
             if len(candidates) == 1:
                 targets[address] = candidates[0]
                 has_progressed = True
+
+
+def _possible_nodes_at(
+    address: str, targets: Mapping[str, str], routes_by_node: RoutesByNode, listeners: list[Listener]
+) -> list[str]:
+    """Return the nodes to which a route address may lead.
+
+    A node is ruled out if it listens on another port, or if it already has an address in ``targets``. It is also ruled
+    out if it lists this address as a route, because each node lists all nodes but itself.
+    """
+    port = _port_of(address)
+    unplaced_nodes = [
+        listener.node for listener in listeners if listener.port == port and listener.node not in targets.values()
+    ]
+    return [node for node in unplaced_nodes if address not in routes_by_node.get(node, ())]
 
 
 def _addresses_of_further_nodes(
@@ -295,29 +332,26 @@ def _addresses_of_further_nodes(
     probes: Probes,
     absent_peers: frozenset[str],
 ) -> Iterable[tuple[str, str | None]]:
-    """Yield the unresolved addresses at which there must be a node, each with the server name that answered, if any.
+    """Yield the route addresses at which there must be a further node, each with the server name that answered, if any.
 
-    An address counts if a route port answers there, or if more than half of the nodes list it. Half of them are enough
-    if its host is named like one of the ``absent_peers``, which are IDs: one lost route must not make a peer that is
-    down look removed.
+    An address counts if a route port answers there, or if more than half of the nodes list it. Half of the nodes are
+    enough if the host is named like one of the ``absent_peers``, the peers of the meta group that match no known node.
+    Otherwise a peer that is down would look removed as soon as one of two nodes has lost its route to it.
 
-    ``targets`` has the node at each address that is already resolved, and ``probes`` the greeting at each address. An
-    absent peer is a peer of the meta group that matches no known node. Its ID is a hash of its server name, so the host
-    name is hashed for the comparison.
+    ``targets`` has the addresses of the known nodes, and ``probes`` has the greeting at each address.
     """
-    route_lists = [routes for routes in routes_by_node.values() if routes]
+    route_lists = list(filter(None, routes_by_node.values()))
     peers_with_address: set[str] = set()
     listed_by_half: dict[str, list[str]] = {}  # by absent peer
-    unresolved_addresses = (address for address in addresses if address not in targets)
-    for address in unresolved_addresses:
+    for address in addresses:
+        if address in targets:
+            continue
         probe = probes.get(address)
         if isinstance(probe, Seen):
             # a route port with TLS sends no name, but some node is there all the same
             yield address, probe.value.server_name or None
             continue
-        host = _host_of(address)
-        short_host, _, _ = host.partition(".")
-        peers_named_like_host = absent_peers & {peer_id(host), peer_id(short_host)}
+        peers_named_like_host = absent_peers & _peer_ids_for_host(address)
         listing_count = sum(address in routes for routes in route_lists)
         if 2 * listing_count > len(route_lists):
             peers_with_address.update(peers_named_like_host)
@@ -326,9 +360,22 @@ def _addresses_of_further_nodes(
             listed_by_half.setdefault(min(peers_named_like_host), []).append(address)
     for peer, spellings in listed_by_half.items():
         if peer not in peers_with_address:
-            # a misspelt route must not make one peer two nodes, so only the most plausible spelling counts
-            # that is the one that shares most ports and domains with the addresses of the known nodes
-            yield max(spellings, key=lambda address: _likeness(address, targets)), None
+            yield _most_plausible_spelling(spellings, targets), None
+
+
+def _peer_ids_for_host(address: str) -> set[str]:
+    """Return the peer IDs that a server would have if its name were the full or the short host name of an address."""
+    host = _host_of(address)
+    short_host, _, _ = host.partition(".")
+    return {peer_id(host), peer_id(short_host)}
+
+
+def _most_plausible_spelling(spellings: list[str], targets: Mapping[str, str]) -> str:
+    """Return the address of a peer that shares most ports and domains with ``targets``, the addresses of known nodes.
+
+    Only one spelling may count, because a misspelt route would otherwise turn one peer into two nodes.
+    """
+    return max(spellings, key=lambda address: _likeness(address, targets))
 
 
 def _likeness(address: str, known: Iterable[str]) -> int:

@@ -70,14 +70,7 @@ def streams_of(
     if isinstance(node.jetstream, Seen):
         reported = tuple(HeldStream(state.account, state.config, state) for state in node.jetstream.value.streams)
         return Seen(reported, "JSZ", node.jetstream.lacking)
-    directories = node.stream_directories
-    on_disk: Evidence[tuple[HeldStream, ...]]
-    if isinstance(directories, Seen):
-        why_incomplete = directories.lacking or node_data.unreadable(directories)
-        on_disk = Seen(node_data.streams(directories.value), directories.where, why_incomplete)
-    else:
-        # neither the server nor the disk was read, so keep the more helpful of the two reasons
-        on_disk = better_reason(node.jetstream, directories)
+    on_disk = _streams_on_disk(node, node.jetstream, node_data)
     is_up = isinstance(running, Seen) and running.value.up
     has_other_sources = node_data.meta is not None or bool(node_data.listings)
     if is_up and has_other_sources and isinstance(name, Seen):
@@ -85,24 +78,30 @@ def streams_of(
     return on_disk
 
 
+def _streams_on_disk(node: Node, why_unreported: Missing, node_data: NodeData) -> Evidence[tuple[HeldStream, ...]]:
+    """Return the streams that have a directory in the store of a node whose server has not reported its streams.
+
+    If the disk was not read either, return the more helpful of the two reasons.
+    """
+    directories = node.stream_directories
+    if not isinstance(directories, Seen):
+        return better_reason(why_unreported, directories)
+    why_incomplete = directories.lacking or node_data.unreadable(directories)
+    return Seen(node_data.streams(directories.value), directories.where, why_incomplete)
+
+
 def _with_placed_streams(
     on_disk: Evidence[tuple[HeldStream, ...]], server_name: str, node_data: NodeData
 ) -> Seen[tuple[HeldStream, ...]]:
-    """Add to the streams on a node's disk those that the meta group's log or the listings place on its server.
+    """Return the streams on a node's disk, plus those that the meta group's log or STREAM.LIST place on its server.
 
-    The result is marked as incomplete if a listing has failed. Without the meta group's log, which names all streams,
-    it is also incomplete if the disk was not fully read.
-
-    A listing is the response to STREAM.LIST for one account. The third argument of ``Seen`` is the reason why the value
-    is incomplete, or ``None``.
+    The result is marked as incomplete, by the third argument of ``Seen``, if STREAM.LIST has failed for some account.
+    The meta group's log names all streams. Without that log, the result is also incomplete unless the disk was read in
+    full.
     """
     stored_streams = on_disk.value if isinstance(on_disk, Seen) else ()
-    # of several entries for one stream, the last is the best
-    all_streams = chain(stored_streams, _placed_on(server_name, node_data))
-    by_key = {(stream.account, stream.config.name): stream for stream in all_streams}
-    streams = tuple(by_key.values())
-    failures = (listing.streams for listing in node_data.listings if isinstance(listing.streams, Missing))
-    failed_listing = next(failures, None)
+    streams = _last_entry_of_each_stream(chain(stored_streams, _placed_on(server_name, node_data)))
+    failed_listing = _first_failed_listing(node_data)
     if node_data.meta is not None:
         where = on_disk.where if isinstance(on_disk, Seen) else node_data.meta.where
         return Seen(streams, where, failed_listing)
@@ -110,6 +109,18 @@ def _with_placed_streams(
         return Seen(streams, on_disk.where, on_disk.lacking or failed_listing)
     # only the listings are known, and ``on_disk`` is the reason why the disk was not read
     return Seen(streams, "STREAM.LIST", failed_listing or on_disk)
+
+
+def _last_entry_of_each_stream(entries: Iterable[HeldStream]) -> tuple[HeldStream, ...]:
+    """Return one entry for each stream. Later entries come from better sources, so they replace earlier ones."""
+    by_key = {(stream.account, stream.config.name): stream for stream in entries}
+    return tuple(by_key.values())
+
+
+def _first_failed_listing(node_data: NodeData) -> Missing | None:
+    """Return the reason why STREAM.LIST has failed for some account; ``None`` if it has failed for none."""
+    failures = (listing.streams for listing in node_data.listings if isinstance(listing.streams, Missing))
+    return next(failures, None)
 
 
 def _placed_on(server_name: str, node_data: NodeData) -> Iterator[HeldStream]:

@@ -135,6 +135,15 @@ def read_manifest(data: bytes) -> Manifest:
     if estimated_values > _MAX_VALUES:
         raise BundleError(f"its {MANIFEST} contains more than {_MAX_VALUES:,} values")
     document = _with_bundle_errors(MANIFEST, lambda: json.loads(data))
+    _check_kind_and_schema(document)
+    manifest: Manifest = _with_bundle_errors(MANIFEST, lambda: codec(Manifest).decode(document))
+    _check_file_names(manifest)
+    check_time(manifest.made_at)
+    return manifest
+
+
+def _check_kind_and_schema(document: object) -> None:
+    """Raise ``BundleError`` unless a JSON document is the manifest of a bundle, in a schema that is not too new."""
     if not isinstance(document, dict) or document.get("kind") != KIND:
         raise BundleError(f"its {MANIFEST} is not from a support bundle")
     schema = document.get("schema")
@@ -142,14 +151,15 @@ def read_manifest(data: bytes) -> Manifest:
         raise BundleError(
             f"it has schema {schema}, but this symphony-doctor supports only up to {SCHEMA}. Use a newer version"
         )
-    manifest: Manifest = _with_bundle_errors(MANIFEST, lambda: codec(Manifest).decode(document))
+
+
+def _check_file_names(manifest: Manifest) -> None:
+    """Raise ``BundleError`` if a manifest lists a file twice, lists itself, or lists a name that is not safe."""
     names = [file.name for file in manifest.files]
     if len(set(names)) < len(names) or MANIFEST in names:
         raise BundleError(f"its {MANIFEST} lists a file twice")
     if not all(map(is_safe_name, names)):
         raise BundleError(f"its {MANIFEST} lists an unexpected file")
-    check_time(manifest.made_at)
-    return manifest
 
 
 def check_time(unix_time: float) -> None:

@@ -79,8 +79,13 @@ def _has_local_node(target: Target) -> bool:
     names_only_other_places = target.nodes or target.kubernetes is not None or target.login.servers or target.bundles
     if names_only_other_places:
         return False
+    return _has_local_node_by_inventory(target)
+
+
+def _has_local_node_by_inventory(target: Target) -> bool:
+    """Tell whether the inventory names a node on this machine. If it names no nodes, search this machine for one."""
     is_inventory_unreadable = target.inventory is not None and not os.access(target.inventory, os.R_OK)
-    # the nodes of that inventory are unknown before the doctor is root
+    # the doctor is not root yet, so it may be unable to read the inventory and learn its nodes
     if is_inventory_unreadable:
         return has_node_here()
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory, is_quiet=True)

@@ -63,15 +63,19 @@ def _tree_lines(manifest: Manifest) -> Iterator[str]:
     width = max((len(_indented_name(file.name)) for file in files), default=0)
     listed_folders: set[str] = set()
     for file in files:
-        *folders, _ = file.name.split("/")
-        for depth in range(1, len(folders) + 1):
-            folder = "/".join(folders[:depth])
+        for folder in _parent_folders(file.name):
             if folder not in listed_folders:
                 listed_folders.add(folder)
                 folder_size = sum(other.size for other in files if other.name.startswith(f"{folder}/"))
                 yield printable(f"{folder_size:>14,}  {_indented_name(folder)}/")
         origin = f"  {file.origin}" if file.origin else ""
         yield printable(f"{file.size:>14,}  {_indented_name(file.name):{width}}{origin}").rstrip()
+
+
+def _parent_folders(file_name: str) -> list[str]:
+    """Return the folders that contain a file, outermost first: ``a`` and ``a/b`` for ``a/b/c.txt``."""
+    *folders, _ = file_name.split("/")
+    return ["/".join(folders[:depth]) for depth in range(1, len(folders) + 1)]
 
 
 def _indented_name(path: str) -> str:
@@ -144,12 +148,9 @@ def collect(
         raise UsageError("bundle collect cannot be used with --bundle")
     if LOGS in excluded and (request.logs or since is not None):
         raise UsageError("--exclude logs cannot be used with --log or --since")
-    if profiles and (anonymize or not request.network):
-        why = "--anonymize: profiles name accounts and streams" if anonymize else "--offline"
-        raise UsageError(f"--profiles cannot be used with {why}")
-    log_start = read_time(since, time.time()).start if since is not None else None
-    if log_start is not None and log_start > time.time():
-        raise UsageError(f"--since: {since!r} is in the future. A time without a zone is in UTC")
+    if profiles:
+        _check_profiles_allowed(anonymize=anonymize, is_offline=not request.network)
+    log_start = _parse_log_start(since)
     options = BundleOptions(size("--max-size", max_size), frozenset(excluded), log_start, anonymize, profiles)
     if output is not None:
         check_writable(output)
@@ -159,6 +160,21 @@ def collect(
         print_notice(line)
     click.echo(shell_line("symphony-doctor", "run", "--bundle", str(bundle.path)))
     return 0
+
+
+def _check_profiles_allowed(*, anonymize: bool, is_offline: bool) -> None:
+    """Raise ``UsageError`` if another option rules out ``--profiles``."""
+    if anonymize or is_offline:
+        why = "--anonymize: profiles name accounts and streams" if anonymize else "--offline"
+        raise UsageError(f"--profiles cannot be used with {why}")
+
+
+def _parse_log_start(since: str | None) -> float | None:
+    """Return the Unix time that ``--since`` names, if it was given. Raises ``UsageError`` for a time in the future."""
+    log_start = read_time(since, time.time()).start if since is not None else None
+    if log_start is not None and log_start > time.time():
+        raise UsageError(f"--since: {since!r} is in the future. A time without a zone is in UTC")
+    return log_start
 
 
 @command.command("inspect")

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 from msgspec import Struct
@@ -33,10 +34,14 @@ from symphony_doctor.reports import FORMS, WIDTH
 from symphony_doctor.reports._words import to_ascii
 from symphony_doctor.secrets.redaction import Secrets
 from symphony_doctor.sources.nats.credentials import creds_file
+from symphony_doctor.sources.request import Request
 from symphony_doctor.why.complaint import LONGEST, Complaint
 from symphony_doctor.why.pasted_secrets import MASK, has_secret
 from symphony_doctor.workflows.check_selection import load_checks, not_loaded
 from symphony_doctor.workflows.diagnose import for_this_reader, new_secrets
+
+if TYPE_CHECKING:
+    from symphony_doctor.why.report import Result
 
 _FORMATS = ("terminal", "json", "html", "markdown", "paste")
 _MAX_INPUT_BYTES = 64 * 1024**2
@@ -68,27 +73,31 @@ _NAME_PATTERNS = {
 
 
 def _complaint(**options: str | None) -> Complaint:
-    """Return a complaint about the objects that options such as ``--bucket`` name.
+    """Return the request that `why` will follow, with the names from options such as ``--bucket``.
 
-    Raises ``UsageError`` for an invalid name, a secret in the place of a name, and options that exclude each other.
-
-    A complaint is the request that `why` follows. The options arrive with the prefix ``of_``, such as ``of_bucket``.
+    The options arrive with the prefix ``of_``, such as ``of_bucket``. Raises ``UsageError`` for an invalid name, and
+    for options that exclude each other.
     """
     names = {key.removeprefix("of_"): name for key, name in options.items() if name is not None}
     for kind, name in names.items():
-        if has_secret(name):
-            raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
-        # unless its kind has a pattern of its own, a name has no spaces, dots or wildcards
-        pattern = _NAME_PATTERNS.get(kind, r"[^\s.*>]+")
-        # a name may take a quarter of the longest error text
-        is_valid = len(name) <= LONGEST // 4 and name.isprintable() and re.fullmatch(pattern, name)
-        if not is_valid:
-            rule = _NAME_RULES.get(kind, _DEFAULT_NAME_RULE)
-            raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {rule}")
+        _check_name(kind, name)
     for option, alternative in (("bucket", "stream"), ("key", "object")):
         if option in names and alternative in names:
             raise UsageError(f"Use either --{option} or --{alternative}, not both")
     return Complaint(**names)
+
+
+def _check_name(kind: str, name: str) -> None:
+    """Raise ``UsageError`` if the value of the option ``--KIND`` is a secret, or is not a valid name of that kind."""
+    if has_secret(name):
+        raise UsageError(f"--{kind}: {MASK} is a seed or a JWT, not a name. {_USE_A_FILE}")
+    # unless its kind has a pattern of its own, a name has no spaces, dots or wildcards
+    pattern = _NAME_PATTERNS.get(kind, r"[^\s.*>]+")
+    max_length = LONGEST // 4  # a quarter of the longest error text that the command accepts
+    is_valid = len(name) <= max_length and name.isprintable() and re.fullmatch(pattern, name)
+    if not is_valid:
+        rule = _NAME_RULES.get(kind, _DEFAULT_NAME_RULE)
+        raise UsageError(f"--{kind}: {name!r} is not a valid {kind} name. {rule}")
 
 
 def _require_bucket(complaint: Complaint) -> None:
@@ -133,17 +142,25 @@ def _error_text(arguments: tuple[str, ...], *, has_names: bool) -> str:
     has_only_pipe = is_piped and not arguments and not has_names
     if not (asks_for_stdin or has_only_pipe):
         return " ".join(arguments)
-    if sys.stdin is not None and not is_piped:
-        click.echo("Paste the error, and end it with Ctrl-D.", err=True)
-    try:
-        content = sys.stdin.buffer.read(_MAX_INPUT_BYTES + 1) if sys.stdin is not None else b""
-    except OSError:
-        content = b""
-    if len(content) > _MAX_INPUT_BYTES:
-        raise UsageError("Standard input has more than 64 MiB. Give only the part with the error")
+    content = _read_standard_input(is_piped=is_piped)
     if asks_for_stdin and not content.strip():
         raise UsageError("Standard input is empty. If a program prints its error, add 2>&1 before the pipe")
     return as_utf8(content).decode("utf-8", "replace")
+
+
+def _read_standard_input(*, is_piped: bool) -> bytes:
+    """Return all of standard input, after a prompt if it is a terminal. It is empty if it is closed or unreadable."""
+    if sys.stdin is None:
+        return b""
+    if not is_piped:
+        click.echo("Paste the error, and end it with Ctrl-D.", err=True)
+    try:
+        content = sys.stdin.buffer.read(_MAX_INPUT_BYTES + 1)
+    except OSError:
+        return b""
+    if len(content) > _MAX_INPUT_BYTES:
+        raise UsageError("Standard input has more than 64 MiB. Give only the part with the error")
+    return content
 
 
 def _explain(complaint: Complaint, presentation: _Presentation, secrets: Secrets) -> None:
@@ -218,13 +235,7 @@ def command(
     if presentation.output is not None:
         check_writable(presentation.output)
     user = creds_file(as_user, "--as") if as_user else None
-    try:
-        request = request_of(target)
-    except NoClusterError:
-        # without a cluster, explain the error text, and then still report that no cluster was given
-        if complaint.error:
-            _explain(complaint, presentation, secrets)
-        raise
+    request = _request_or_explain(target, complaint, presentation, secrets)
     if not request.network and (listen or user):
         raise UsageError("--listen and --as need the running cluster, and cannot be used with --bundle or --offline")
 
@@ -240,7 +251,25 @@ def command(
     render_screen = partial(to_screen, result, verbose=presentation.verbose)
     presentation.write(render_screen, partial(to_document, result), secrets, masked_count)
 
-    # a link that fails counts as an error, and gives the same status as a failed repair
+    return _exit_status_of(result, fail_on)
+
+
+def _request_or_explain(target: Target, complaint: Complaint, presentation: _Presentation, secrets: Secrets) -> Request:
+    """Return the request for the cluster that the options name.
+
+    If they name no cluster, first explain the error text of the complaint, and then raise ``NoClusterError``.
+    """
+    try:
+        return request_of(target)
+    except NoClusterError:
+        if complaint.error:
+            _explain(complaint, presentation, secrets)
+        raise
+
+
+def _exit_status_of(result: Result, fail_on: str) -> int:
+    """Return the exit status of `why`. ``fail_on`` is the lowest severity that makes the command fail."""
+    # a link of the request that fails counts as an error, and gives the same status as a failed repair
     threshold = Severity[fail_on.upper()]
     has_failed_link = result.answer.failed is not None and threshold <= Severity.ERROR
     status = exit_status(result.report, threshold, has_failed_repair=has_failed_link)

@@ -111,10 +111,7 @@ async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNo
     tls_node = await _read_node(node)
     if tls_node is None:
         return []  # it has no TLS files
-    tls_peers: dict[str, TlsNode] = {}
-    for peer in peers:
-        if tls_peer := await _read_node(peer):
-            tls_peers[peer.name] = tls_peer
+    tls_peers = await _read_peers_with_tls(peers)
     # ``sources`` names, for each faulty file, the node that has a good one; ``instruction`` is set if only the operator
     # can supply it
     repair = tls_repair(tls_node, list(tls_peers.values()), time.time())
@@ -124,8 +121,7 @@ async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNo
     copies = []
     for setting, source in repair.sources.items():
         path = tls_node.files.by_setting[setting].path
-        files_of_peers = {name: peer.files.by_setting.get(setting) for name, peer in tls_peers.items()}
-        path_on_peer = {name: file.path for name, file in files_of_peers.items() if file}
+        path_on_peer = _paths_by_peer(tls_peers, setting)
         noun = _NOUNS[setting]
         if source == node.name:
             # the file itself is good, so there is no source shell, and only its owner changes
@@ -133,11 +129,27 @@ async def _client_port_copies(node: ConfiguredNode, peers: Sequence[ConfiguredNo
         else:
             description = f"copy the shared {noun} from {source}, with its owner and mode"
             copy = FileCopy(path, shells[source], path_on_peer[source], node.user, description)
-        # the server's user can make nats.config or a link name any file of root, which the doctor must not overwrite
+        # The server's user can edit nats.config or create a symbolic link, and so point the path at any file of root.
+        # The doctor must not overwrite such a file.
         if not await _may_replace(node.shell, path, list(path_on_peer.values())):
             raise CertificateNeeded(f"{path} leads out of the directory of {node.name}. By hand, {copy.description}")
         copies.append(copy)
     return copies
+
+
+async def _read_peers_with_tls(peers: Sequence[ConfiguredNode]) -> dict[str, TlsNode]:
+    """Read the TLS files of each peer, and return them by name. Peers without TLS files are left out."""
+    tls_peers: dict[str, TlsNode] = {}
+    for peer in peers:
+        if tls_peer := await _read_node(peer):
+            tls_peers[peer.name] = tls_peer
+    return tls_peers
+
+
+def _paths_by_peer(tls_peers: dict[str, TlsNode], setting: str) -> dict[str, str]:
+    """Return the path of the file that a TLS setting names, for each peer that has this setting."""
+    files_of_peers = {name: peer.files.by_setting.get(setting) for name, peer in tls_peers.items()}
+    return {name: file.path for name, file in files_of_peers.items() if file}
 
 
 async def _may_replace(shell: NodeShell, path: str, paths_of_peers: Sequence[str]) -> bool:

@@ -158,16 +158,20 @@ def _unreported_refusal(cluster: Cluster, results: Iterable[CheckResult]) -> tup
     for result in results:
         if any(gap.missing.reason in _REFUSALS for gap in result.gaps):
             return ()
-    # these are the attributes of a node that come from queries to NATS
+    for item in _results_of_nats_queries(cluster):
+        if isinstance(item, Missing) and item.reason in _REFUSALS:
+            return (item.why,)
+    return ()
+
+
+def _results_of_nats_queries(cluster: Cluster) -> list[object]:
+    """Return each attribute of each node that comes from a query to NATS, followed by the failures of the logins."""
     kinds_from_nats = dict(_SOURCES)["nats"]
     evidence: list[object] = []
     for node in cluster.nodes:
         evidence += (getattr(node, kind) for kind in kinds_from_nats)
     evidence += (access.failure for access in cluster.access)
-    for item in evidence:
-        if isinstance(item, Missing) and item.reason in _REFUSALS:
-            return (item.why,)
-    return ()
+    return evidence
 
 
 _REFUSALS = frozenset({Reason.CREDENTIALS_REFUSED, Reason.CREDENTIALS_EXPIRED, Reason.NOT_SYSTEM_ACCOUNT})
@@ -199,12 +203,24 @@ def _coverage_of_node(node: Node) -> NodeCoverage:
     # ``kinds`` are the attributes of a node that come from this source
     for source, kinds in _SOURCES:
         evidence = [getattr(node, kind) for kind in kinds]
-        # inferred evidence does not prove that its source was read: an ordinary account sees routes, too
-        if any(isinstance(item, Seen) and not item.is_inferred for item in evidence):
+        if _was_source_read(evidence):
             read_sources.append(source)
-        missing_items = (item for item in evidence if isinstance(item, Missing))
-        failures += [f"{source}: {item.why}" for item in missing_items if item.state not in _NOT_FAILURES]
+        failures += _describe_failed_reads(source, evidence)
     config_path = node.nats_config.where if node.nats_config.where.endswith("nats.config") else ""
     # a Docker container also has a ``pod``, but no namespace
     is_pod = isinstance(node.pod, Seen) and bool(node.pod.value.namespace)
     return NodeCoverage(node.name, tuple(read_sources), tuple(dict.fromkeys(failures)), config_path, is_pod)
+
+
+def _was_source_read(evidence: list[object]) -> bool:
+    """Tell whether any of the evidence that a source can give was really read from it.
+
+    Inferred evidence does not count. For example, the doctor can infer routes with an ordinary account too.
+    """
+    return any(isinstance(item, Seen) and not item.is_inferred for item in evidence)
+
+
+def _describe_failed_reads(source: str, evidence: list[object]) -> list[str]:
+    """Return a line "SOURCE: reason" for each piece of evidence that is missing because its read has failed."""
+    missing_items = (item for item in evidence if isinstance(item, Missing))
+    return [f"{source}: {item.why}" for item in missing_items if item.state not in _NOT_FAILURES]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -41,7 +41,10 @@ def _nodes_of(reported: ReportedFinding, cluster: Cluster) -> list[Node]:
 
 
 def _circumstances(node: Node) -> Iterator[object]:
-    """Yield the facts about a node after whose change a remedy may work: its version, files, certificates and unit."""
+    """Yield the facts about a node that decide whether a remedy works: its version, files, certificates and unit.
+
+    A remedy that has failed is offered again as soon as one of these facts changes.
+    """
     yield node.name
     if isinstance(node.version, Seen):
         yield node.version.value
@@ -58,14 +61,12 @@ def _circumstances(node: Node) -> Iterator[object]:
 
 
 def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffective: Ineffective) -> ReportedFinding:
-    """Revise a finding if `fix` has applied one of its remedies in the same circumstances, without effect.
+    """Revise a finding if `fix` has already applied one of its remedies in the same circumstances, without effect.
 
-    The detail then names the attempt and the server's last error. The untried remedies come first, and the tried ones
-    are left to the operator.
+    The detail then names the last attempt and the server's last error. Unless that attempt is worth repeating, the
+    untried remedies come first, and the tried ones are left to the operator.
 
-    ``ineffective`` has the time of each failed attempt, by the ID of the finding and then by a key for the remedy and
-    the circumstances. As an exception, the remedies stay as they are if all nodes are down and the last attempt has
-    acted on a server, for example by a start.
+    ``ineffective`` has the failed attempts, by the ID of the finding.
     """
     time_by_attempt = ineffective.get(reported.id)
     if not time_by_attempt:
@@ -82,11 +83,18 @@ def with_earlier_attempts(reported: ReportedFinding, cluster: Cluster, ineffecti
     nodes = _nodes_of(reported, cluster)
     detail = _detail_with_attempt(finding.detail, last_tried, applied_at[last_tried], nodes)
     reported = replace(reported, finding=replace(finding, detail=detail))
-    # a node that is down loses nothing by another start, and its cause may be gone unseen
-    is_worth_repeating = all(node.is_down for node in nodes) and any(step.operation for step in last_tried.procedure)
-    if is_worth_repeating:
+    if _is_worth_repeating(last_tried, nodes):
         return reported
     return reported.with_remedies((*_next_remedies(finding, tried_remedies), *map(_only_by_hand, tried_remedies)))
+
+
+def _is_worth_repeating(remedy: Remedy, nodes: Iterable[Node]) -> bool:
+    """Tell whether a failed remedy acts on a server, for example by starting it, and all affected nodes are down.
+
+    A node that is down loses nothing by another start. And the cause of the failure may be gone by now, even though the
+    doctor sees no change.
+    """
+    return all(node.is_down for node in nodes) and any(step.operation for step in remedy.procedure)
 
 
 def _detail_with_attempt(detail: str, remedy: Remedy, applied_at: str, nodes: list[Node]) -> str:
@@ -106,7 +114,7 @@ def _next_remedies(finding: Finding, tried: list[Remedy]) -> list[Remedy]:
 
     If there is none, or the next one destroys data, the advice to read the log comes first.
     """
-    # a later remedy can have a condition that only a person knows
+    # the next remedy may be right only under a condition that the doctor cannot check, so the operator must choose it
     remedies = [replace(remedy, is_choice=True) for remedy in finding.remedies if remedy not in tried]
     if all(remedy.is_last_resort for remedy in remedies):
         remedies = [replace(remedy, is_last_resort=False) for remedy in remedies]  # nothing else is left

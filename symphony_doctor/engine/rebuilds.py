@@ -19,24 +19,31 @@ from symphony_doctor.steps.rebuild import rebuild
 def with_rebuilds(findings: Sequence[ReportedFinding], cluster: Cluster) -> tuple[ReportedFinding, ...]:
     """Add the rebuild of a node's files as a remedy, to the findings about files that no single edit can repair.
 
-    A finding about several such nodes gets the rebuild of only one. Findings about TLS then get their own remedies.
-
-    A rebuild derives the node's configuration files from those of its peers.
+    A rebuild derives the node's configuration files from those of its peers. Afterwards, the findings about TLS get
+    their own remedies.
     """
-    file_findings = [item for item in findings if _shows_damaged_settings(item)]
+    rebuild_by_id = _choose_rebuilds(cluster, list(filter(_shows_damaged_settings, findings)))
+    revised = [_with_remedy(item, rebuild_by_id[item.id]) if item.id in rebuild_by_id else item for item in findings]
+    return with_tls_remedies(revised, cluster)
+
+
+def _choose_rebuilds(cluster: Cluster, file_findings: list[ReportedFinding]) -> dict[str, Remedy]:
+    """Return the rebuild for each finding about a node that needs one and can be rebuilt, by the ID of the finding.
+
+    A finding about several such nodes gets the rebuild of only one. A node that is down is preferred: it need not be
+    stopped, and the other nodes may need it to be up before they can be stopped.
+    """
     rebuild_by_id: dict[str, Remedy] = {}
-    # a node that is down comes first: it has nothing to lose by its stop, and the others may need it for theirs
-    for node in sorted(cluster.nodes, key=lambda node: not node.is_down):
+    down_nodes_first = sorted(cluster.nodes, key=lambda node: not node.is_down)
+    for node in down_nodes_first:
         node_findings = [item for item in file_findings if node.name in item.finding.nodes]
         if not node_findings or not _needs_rebuild(cluster, node, node_findings):
             continue
-        # this is ``None`` if the node cannot be rebuilt
         remedy = rebuild(cluster, node)
         if remedy is not None:
             for item in node_findings:
                 rebuild_by_id.setdefault(item.id, remedy)
-    revised = [_with_remedy(item, rebuild_by_id[item.id]) if item.id in rebuild_by_id else item for item in findings]
-    return with_tls_remedies(revised, cluster)
+    return rebuild_by_id
 
 
 def _shows_damaged_settings(item: ReportedFinding) -> bool:

@@ -102,24 +102,36 @@ def _symptom_groups(report: Report) -> list[_Group]:
     in the same account. A group that has too few members left after that is dropped.
     """
     symptoms = [item for item in report.roots if item.symptom and item.severity > Severity.INFO]
-    candidates: list[_Group] = []
-    for symptoms_of_check in by_key((item.code, item) for item in symptoms).values():
-        candidates += _groups_of_check(symptoms_of_check, len(report.nodes))
-    candidates.sort(key=_worst_and_largest_first)
     ungrouped = {item.id: item for item in symptoms}
     groups = []
-    for candidate in candidates:
+    for candidate in _candidate_groups(symptoms, len(report.nodes)):
         members = [ungrouped[item.id] for item in candidate.members if item.id in ungrouped]
         if len(members) < _MIN_GROUP_SIZE:
             continue
-        first = members[0]
-        of_other_checks = (item for item in ungrouped.values() if item.code != first.code)
-        # a worse finding must not disappear under the title of a lesser one
-        others = [item for item in of_other_checks if item.severity <= first.severity and candidate.includes(item)]
+        others = _symptoms_of_other_checks(candidate, members[0], ungrouped.values())
         groups.append(replace(candidate, members=members, others=others))
         for item in (*members, *others):
             del ungrouped[item.id]
     return groups
+
+
+def _candidate_groups(symptoms: list[ReportedFinding], node_count: int) -> list[_Group]:
+    """Return the groups that the symptoms of each single check can form, with the worst and largest first."""
+    candidates: list[_Group] = []
+    for symptoms_of_check in by_key((item.code, item) for item in symptoms).values():
+        candidates += _groups_of_check(symptoms_of_check, node_count)
+    return sorted(candidates, key=_worst_and_largest_first)
+
+
+def _symptoms_of_other_checks(
+    group: _Group, first_member: ReportedFinding, ungrouped: Iterable[ReportedFinding]
+) -> list[ReportedFinding]:
+    """Return the ungrouped symptoms of other checks that are on the nodes or in the account of a group.
+
+    A symptom that is more severe than the first member stays out, so that it does not disappear under a milder title.
+    """
+    of_other_checks = (item for item in ungrouped if item.code != first_member.code)
+    return [item for item in of_other_checks if item.severity <= first_member.severity and group.includes(item)]
 
 
 def _worst_and_largest_first(group: _Group) -> tuple[int, int]:
