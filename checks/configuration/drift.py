@@ -15,7 +15,6 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Mapping,
-    NatsConfig,
     Remedy,
     RequestEffect,
     Seen,
@@ -163,7 +162,9 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
     # a value that the doctor cannot resolve is neither equal nor different
     unresolved = {}
     for name, config in configs.items():
-        unresolved[name] = _unresolved_settings_to_compare(config.value)
+        unresolved[name] = tuple(
+            setting for setting in config.value.unknown if not _is_exempt_from_comparison(setting.path)
+        )
         if unresolved[name]:
             yield Gap(name, config.value.unresolved)
 
@@ -177,11 +178,6 @@ def nats_config_drift(cluster: Cluster) -> Iterator[Finding | Gap]:
         # compare the remaining settings by what the running servers report
         compared_paths = frozenset(setting.path for setting in chain.from_iterable(settings.values()))
         yield from _running_drift(cluster, compared_paths)
-
-
-def _unresolved_settings_to_compare(config: NatsConfig) -> tuple[Setting, ...]:
-    """Return the settings of a file that must be equal on all nodes, but whose values the doctor cannot resolve."""
-    return tuple(setting for setting in config.unknown if not _is_exempt_from_comparison(setting.path))
 
 
 def _only_spells_out_default(difference: Difference) -> bool:

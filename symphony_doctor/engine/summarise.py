@@ -139,21 +139,30 @@ def _worst_and_largest_first(group: _Group) -> tuple[int, int]:
 
 
 def _groups_of_check(findings: list[ReportedFinding], node_count: int) -> Iterator[_Group]:
-    """Divide the findings of one check into groups.
+    """Divide the findings of one check into groups, by the nodes that they are about.
 
-    As long as at least half of the remaining findings are on the same nodes, and these are not all nodes, they form a
-    group. The rest is one last group without common nodes, if it is large enough.
+    The findings about the most affected nodes form a group, and this repeats with the remaining findings. When no nodes
+    stand out any more, the rest is one last group without common nodes, if it is large enough.
     """
     remaining = findings
     while len(remaining) >= _MIN_GROUP_SIZE:
-        ((commonest_nodes, count),) = Counter(map(_sorted_nodes, remaining)).most_common(1)
-        are_enough = count >= _MIN_GROUP_SIZE and 2 * count >= len(remaining)
-        are_only_some_nodes = 0 < len(commonest_nodes) < node_count
-        if not (are_enough and are_only_some_nodes):
+        nodes = _most_affected_nodes(remaining, node_count)
+        if not nodes:
             yield _new_group(remaining, nodes=())
             return
-        yield _new_group([item for item in remaining if _sorted_nodes(item) == commonest_nodes], commonest_nodes)
-        remaining = [item for item in remaining if _sorted_nodes(item) != commonest_nodes]
+        yield _new_group([item for item in remaining if _sorted_nodes(item) == nodes], nodes)
+        remaining = [item for item in remaining if _sorted_nodes(item) != nodes]
+
+
+def _most_affected_nodes(findings: list[ReportedFinding], node_count: int) -> tuple[str, ...]:
+    """Return the set of nodes that at least half of the findings are about; empty if there is no such set.
+
+    These findings must be enough for a group, and the set must not be the whole cluster of ``node_count`` nodes.
+    """
+    ((commonest_nodes, count),) = Counter(map(_sorted_nodes, findings)).most_common(1)
+    are_enough = count >= _MIN_GROUP_SIZE and 2 * count >= len(findings)
+    are_only_some_nodes = 0 < len(commonest_nodes) < node_count
+    return commonest_nodes if are_enough and are_only_some_nodes else ()
 
 
 def _new_group(members: list[ReportedFinding], nodes: tuple[str, ...]) -> _Group:

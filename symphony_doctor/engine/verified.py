@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
@@ -18,19 +19,16 @@ _ELSEWHERE: Final = Missing.of(Reason.NO_DIRECTORY)
 def verified_of(cluster: Cluster) -> Verified | None:
     """Sum up the stored replicas that `verify` has read on all nodes. Return ``None`` if it was not requested."""
     stores = {node.name: node.stored_copies.value for node in cluster.nodes if isinstance(node.stored_copies, Seen)}
-    # a diagnosis reads some replicas too; only the results of `verify` are marked as requested, with the stream names
+    # An ordinary diagnosis reads some replicas too. Only `verify` marks its results as requested, and records the
+    # stream names that the user gave.
     request = next((store for store in stores.values() if store.is_requested), None)
     if request is None:
         return None
     all_replicas = list(chain.from_iterable(store.copies for store in stores.values()))
     # ``unverified`` is the reason why a replica could not be read
     read_replicas = [replica for replica in all_replicas if replica.unverified is None]
-    read_nodes = []
-    for name, store in stores.items():
-        if any(replica.unverified is None for replica in store.copies):
-            read_nodes.append(name)
     return Verified(
-        nodes=tuple(read_nodes),
+        nodes=tuple(name for name, store in stores.items() if _was_any_read(store.copies)),
         streams=len({(replica.account, replica.stream) for replica in read_replicas}),
         copies=len(read_replicas),
         size=sum(replica.size for replica in read_replicas),
@@ -39,6 +37,10 @@ def verified_of(cluster: Cluster) -> Verified | None:
         alone=_count_uncompared_streams(cluster, read_replicas),
         skipped=_skipped_streams(cluster, request.names, all_replicas),
     )
+
+
+def _was_any_read(replicas: Iterable[StoredCopy]) -> bool:
+    return any(replica.unverified is None for replica in replicas)
 
 
 def _count_uncompared_streams(cluster: Cluster, read_replicas: list[StoredCopy]) -> int:
@@ -58,12 +60,21 @@ def _skipped_streams(
     skipped = [
         (replica.account, replica.stream, replica.unverified) for replica in replicas if replica.unverified is not None
     ]
-    streams_on_disk = {(replica.account, replica.stream) for replica in replicas}
-    for stream in cluster.streams:
-        if is_named(stream.name, requested_names) and (stream.account, stream.name) not in streams_on_disk:
-            # its files are on a node that was not read, or it has memory storage and no files
-            reason = _ELSEWHERE if stream.config.is_file else _IN_MEMORY
-            skipped.append((stream.account, stream.name, reason))
+    skipped += _streams_not_on_disk(cluster, requested_names, replicas)
     # an account without a known name is shown by the start of its key
     with_names = ((account_name(cluster, account) or account[:8], name, reason) for account, name, reason in skipped)
     return tuple(dict.fromkeys(with_names))
+
+
+def _streams_not_on_disk(
+    cluster: Cluster, requested_names: tuple[str, ...], replicas: list[StoredCopy]
+) -> Iterator[tuple[str, str, Missing]]:
+    """Yield the account key, the name and the reason for each requested stream that has none of the stored replicas.
+
+    Either its files are on a node that was not read, or it has memory storage and so no files at all.
+    """
+    streams_on_disk = {(replica.account, replica.stream) for replica in replicas}
+    for stream in cluster.streams:
+        if is_named(stream.name, requested_names) and (stream.account, stream.name) not in streams_on_disk:
+            reason = _ELSEWHERE if stream.config.is_file else _IN_MEMORY
+            yield stream.account, stream.name, reason

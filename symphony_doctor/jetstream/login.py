@@ -66,13 +66,7 @@ async def connect(
             client = DoctorClient()
             stack.push_async_callback(_close, client)
             try:
-                async with asyncio.timeout(seconds):
-                    await client.connect(**_connect_options(reachable_endpoint, login, seconds, own_user))
-                    await client.flush(int(seconds) + 1)  # the INFO with the user's limit follows the first PONG
-                    is_supplied_by_operator = login.made is None  # not made by the doctor from a seed
-                    if is_supplied_by_operator and login.account is not None:
-                        # this raises if the user belongs to another account than the expected one
-                        await _check_account(JetStream(client, seconds), login)
+                await _log_in(client, reachable_endpoint, login, seconds, own_user)
             except (TimeoutError, OSError, ssl.SSLError, nats.errors.Error, ValueError, RequestFailed) as error:
                 cause = client.server_error or error
                 reason = _describe_failure(cause)
@@ -85,6 +79,22 @@ async def connect(
     error_type = LoginRejected if is_rejected else RepairRefused
     failures = "; ".join(failures_by_reason.values()) or "no known address"
     raise error_type(f"cannot log in to any server: {failures}")
+
+
+async def _log_in(
+    client: DoctorClient, endpoint: Endpoint, login: Credentials, seconds: float, own_user: dict[str, str]
+) -> None:
+    """Connect a client to one server within ``seconds``, and raise the error if that fails.
+
+    If the operator has supplied the credentials, also raise if their user belongs to another account than expected.
+    """
+    async with asyncio.timeout(seconds):
+        await client.connect(**_connect_options(endpoint, login, seconds, own_user))
+        # the server sends the INFO with the user's limit only after the first PONG, so wait for one more round trip
+        await client.flush(int(seconds) + 1)
+        is_supplied_by_operator = login.made is None  # not made by the doctor from a seed
+        if is_supplied_by_operator and login.account is not None:
+            await _check_account(JetStream(client, seconds), login)
 
 
 def is_rejection(error: BaseException) -> bool:

@@ -125,16 +125,11 @@ async def upload(
     # the list of deleted messages can exceed the payload limit, and the server takes the state from the archive
     counters = {key: value for key, value in head.state.items() if isinstance(value, int)}
     with failing_as(f"cannot restore stream {name}"):
-        try:
-            rewritten_start = unsized_start(archive, has_consumers=not is_trial(head.config)) if is_unsized else b""
-        except (ValueError, TypeError) as error:
-            raise RequestFailed(f"its archive is not valid: {error}") from None
-        start = BytesIO(rewritten_start)
+        start = BytesIO(_start_without_size(archive, head) if is_unsized else b"")
         # this request creates the stream, and returns the subject to which the chunks go
         response = await patient_client.change(f"$JS.API.STREAM.RESTORE.{name}", _Upload, Head(head.config, counters))
         try:
-            # send the rewritten start, and then the rest of the file; the responses are only awaited, so any type will
-            # do
+            # send the rewritten start, and then the rest of the file; the content of the responses does not matter
             while chunk := start.read(chunk_size) or archive.read(chunk_size):
                 await patient_client.deliver(response.deliver_subject, object, chunk)
                 advance(len(chunk))
@@ -142,13 +137,28 @@ async def upload(
             load_seconds = min(_RESTORE_SECONDS, time_to_copy(counters.get("bytes", 0), counters.get("messages", 0)))
             return await replace(client, seconds=load_seconds).deliver(response.deliver_subject, StreamInfo, b"")
         except (RequestFailed, OSError) as error:
-            # Wait until the server has dropped the upload, before the name is freed. A positive code is its own
-            # refusal, which it clears up at once. Otherwise it still waits for chunks, until it gives up.
-            is_ended_by_server = isinstance(error, RequestFailed) and (error.code or 0) > 0
-            await asyncio.sleep(_REMOVAL_SECONDS if is_ended_by_server else GIVEN_UP)
+            await asyncio.sleep(_seconds_until_upload_is_dropped(error))
             if not is_trial(head.config):
                 await free_name(client, name)
             raise
+
+
+def _start_without_size(archive: BinaryIO, head: Head) -> bytes:
+    """Read the start of an archive, and return it rewritten to declare no size. Raises ``RequestFailed`` if invalid."""
+    try:
+        return unsized_start(archive, has_consumers=not is_trial(head.config))
+    except (ValueError, TypeError) as error:
+        raise RequestFailed(f"its archive is not valid: {error}") from None
+
+
+def _seconds_until_upload_is_dropped(error: RequestFailed | OSError) -> float:
+    """Return how long the server needs to drop a failed upload. Only then can the name of the stream be freed.
+
+    A positive error code means that the server has refused the upload itself, so it cleans up at once. After any other
+    failure, the server still waits for more chunks until it gives up.
+    """
+    is_ended_by_server = isinstance(error, RequestFailed) and (error.code or 0) > 0
+    return _REMOVAL_SECONDS if is_ended_by_server else GIVEN_UP
 
 
 def is_store_failure(error: Exception) -> bool:

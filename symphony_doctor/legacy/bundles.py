@@ -133,13 +133,21 @@ def _with_reason(state: object, why: str, where: object) -> dict[str, object]:
         match = pattern.fullmatch(sentence)
         if match is None or state != reason.state:
             continue
-        values_in_sentence = {name: text for name, text in match.groupdict().items() if text}
-        # the group "tls" is not a field, but a phrase that stands for a fixed detail
-        was_in_handshake = values_in_sentence.pop("tls", "")
-        detail = "during the TLS handshake" if was_in_handshake else ""
-        missing: dict[str, object] = {"state": state, "detail": detail, "where": where, "reason": reason.value}
-        missing.update(values_in_sentence)
+        missing: dict[str, object] = {"state": state, "detail": "", "where": where, "reason": reason.value}
+        missing.update(_fields_in_sentence(match))
         if partial_read:
             missing["part"] = partial_read["part"]
         return missing
     return {"state": state, "detail": why, "where": where}
+
+
+def _fields_in_sentence(match: re.Match[str]) -> dict[str, str]:
+    """Return the fields of missing evidence, such as the address, that the named groups have found in an old sentence.
+
+    The group ``tls`` is not a field. It matches a phrase that stands for a fixed detail.
+    """
+    fields = {name: text for name, text in match.groupdict().items() if text}
+    was_in_handshake = fields.pop("tls", "")
+    if was_in_handshake:
+        fields.setdefault("detail", "during the TLS handshake")
+    return fields

@@ -193,11 +193,9 @@ class Comparison(Struct, frozen=True):
         The servers respond at different moments, so while clients write, a difference in the numbers proves little.
         If it can be a loss as well as a delay or an expiry, the result is ``UNKNOWN``.
         """
-        # replicas at rest neither receive nor remove messages; their numbers are final unless messages are expiring
+        # replicas are at rest if they neither receive nor remove messages
         is_at_rest = self.is_at_rest(replica, other)
-        numbers_are_final = is_at_rest and not self._is_expiring(replica, other)
-        # the replicas have different messages under the same sequence
-        if is_other_history(replica, other) or (numbers_are_final and _end_differently(replica, other)):
+        if self._have_diverged(replica, other, is_at_rest=is_at_rest):
             return Relation.DIVERGED
         # replicas that follow the Raft log while clients write need other proofs than a plain comparison of numbers
         if self._follow_busy_log(replica, other):
@@ -205,15 +203,29 @@ class Comparison(Struct, frozen=True):
             is_loss_possible = self._may_have_lost_while_busy(replica, other)
         else:
             is_loss_possible = self._lacks_by_numbers(replica, other)
-            # expiry removes only the oldest messages, so it explains neither an earlier end nor more gaps
-            is_not_expiry = numbers_are_final or replica.last < other.last or self._has_more_gaps(replica, other)
-            is_loss_proven = is_loss_possible and is_not_expiry and is_at_rest
+            is_loss_proven = is_loss_possible and is_at_rest and not self._can_expiry_explain(replica, other)
         if is_loss_proven:
             return Relation.LACKING
         # only an earlier sample (``before``) can show that a replica stays behind
         if self.before and self.lag(replica, other):
             return Relation.BEHIND
         return Relation.UNKNOWN if is_loss_possible else Relation.SAME
+
+    def _have_diverged(self, replica: Copy, other: Copy, *, is_at_rest: bool) -> bool:
+        """Tell whether two replicas have different messages under the same sequence.
+
+        A different last message proves that only if the replicas are at rest, and no messages are expiring.
+        """
+        numbers_are_final = is_at_rest and not self._is_expiring(replica, other)
+        return is_other_history(replica, other) or (numbers_are_final and _end_differently(replica, other))
+
+    def _can_expiry_explain(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` may have fewer messages than ``other`` only because its messages have expired first.
+
+        Expiry removes only the oldest messages. So it cannot explain an earlier last message, or further gaps.
+        """
+        lacks_later_messages = replica.last < other.last or self._has_more_gaps(replica, other)
+        return self._is_expiring(replica, other) and not lacks_later_messages
 
     def lag(self, replica: Copy, other: Copy) -> int:
         """Return by how many sequences ``replica`` is behind ``other``, without those since the earlier sample."""
@@ -248,29 +260,35 @@ class Comparison(Struct, frozen=True):
         return relation is not Relation.SAME and not self._follow_busy_log(replica, other)
 
     def may_have_extra_messages(self, replica: Copy, other: Copy) -> bool:
-        """Tell whether ``replica`` may have messages that ``other`` lacks, also where the numbers cannot show it.
+        """Tell whether ``replica`` may have messages that ``other`` lacks, even if their reports do not show it.
 
-        The numbers can hide such messages in two cases. Both count, unless a third replica agrees with ``other``.
-
-        The numbers are the count of messages and the last sequence. In the first case, ``replica`` has removed more
-        messages, but others than ``other`` has. In the second, ``other`` once ran outside the cluster, so that one
-        sequence can stand for different messages.
+        Servers report only counts and sequences, and these can hide such messages in two cases. Both cases are
+        dismissed if a third replica agrees with ``other``.
         """
         if self.has_extra_messages(replica, other):
             return True
         if replica.is_empty or not self.differs(replica, other):
             return False
-        # servers report the number of gaps, not their positions, so ``replica`` may have messages in those of ``other``
+        # Servers report how many gaps they have, but not where. If ``other`` lacks message 5, and ``replica`` lacks 7
+        # and 8, then ``replica`` has fewer messages, and still the only copy of message 5.
         may_fill_gaps = other.gaps > 0 and replica.removed > other.removed
-        # ``other`` may have received its later messages outside the cluster, under sequences that ``replica`` used too.
-        are_both_current = replica.is_current and other.is_current
-        # Only a lead that persists while neither replica changes is a sign of that.
-        may_have_run_alone = other.last > replica.last and are_both_current and self.is_at_rest(replica, other)
-        if not may_fill_gaps and not may_have_run_alone:
-            return False
-        current_peers = [peer for peer in self.copies.values() if peer is not other and peer.is_current]
-        is_confirmed = any(not self.differs(peer, other) for peer in current_peers)
-        return not is_confirmed
+        if may_fill_gaps or self._may_have_run_alone(other, replica):
+            return not self._is_confirmed_by_peer(other)
+        return False
+
+    def _may_have_run_alone(self, longer: Copy, shorter: Copy) -> bool:
+        """Tell whether the ``longer`` replica may have received its later messages while it ran outside the cluster.
+
+        The two replicas can then have different messages under the same sequence. The sign is that one stays ahead,
+        although both count as current and neither changes.
+        """
+        are_both_current = shorter.is_current and longer.is_current
+        return longer.last > shorter.last and are_both_current and self.is_at_rest(shorter, longer)
+
+    def _is_confirmed_by_peer(self, replica: Copy) -> bool:
+        """Tell whether another current replica of the stream does not differ from this one."""
+        current_peers = [peer for peer in self.copies.values() if peer is not replica and peer.is_current]
+        return any(not self.differs(peer, replica) for peer in current_peers)
 
     def needs_second_sample(self, replica: Copy, other: Copy) -> bool:
         """Tell whether ``other`` has removed more than ``replica``, and only a second sample can show why."""
@@ -285,27 +303,32 @@ class Comparison(Struct, frozen=True):
     def seems_to_lack(self, replica: Copy, other: Copy) -> bool:
         """Tell whether ``replica`` seems to have removed messages that ``other`` keeps. A second sample must decide.
 
-        ``removed`` counts the sequences up to the last one that have no message. ``self.outstanding`` is the number of
-        unacknowledged messages, which every intact replica must have.
+        The test depends on the way in which the stream removes messages. ``removed`` counts the sequences up to the
+        last one that have no message.
         """
         if self.removals.has_ttl:
             return False  # any message can have expired
-        has_removed_more = replica.removed > other.removed
-        messages = replica.messages or 0
-        other_messages = other.messages or 0
         if self.removals.is_consumed:
-            # Acknowledgements remove messages here. But a replica with fewer messages than a consumer waits for has
-            # lost some, even if its server responded last.
-            has_too_few = has_removed_more and messages < min(self.outstanding, other_messages)
-            # the method is stricter than the local value: it also requires that ``replica`` has not received more
-            return has_too_few or self._lacks_unacknowledged(replica, other) or self.has_removed_more(replica, other)
+            return self._seems_to_lack_in_consumed_stream(replica, other)
         if self.removals.has_max_age and replica.first != other.first:
             # the oldest messages expire by the clock of each server, so only the gaps can be compared
             return self._has_more_gaps(replica, other)
-        # if it is ahead, each later message may have replaced an earlier one
-        is_ahead = replica.last > other.last and messages >= other_messages
-        may_have_replaced = is_ahead and self.removals.overwrites
-        return has_removed_more and not may_have_replaced
+        return replica.removed > other.removed and not self._may_have_overwritten(replica, other)
+
+    def _seems_to_lack_in_consumed_stream(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` seems to lack messages of ``other``, in a stream that removes acknowledged messages.
+
+        A replica that was read later can have fewer messages without any loss. But it must still have the
+        ``self.outstanding`` messages that are not acknowledged yet.
+        """
+        required_messages = min(self.outstanding, other.messages or 0)
+        has_too_few = replica.removed > other.removed and (replica.messages or 0) < required_messages
+        return has_too_few or self._lacks_unacknowledged(replica, other) or self.has_removed_more(replica, other)
+
+    def _may_have_overwritten(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` is ahead of ``other``, in a stream where a new message can replace an older one."""
+        is_ahead = replica.last > other.last and (replica.messages or 0) >= (other.messages or 0)
+        return is_ahead and self.removals.overwrites
 
     def earlier(self, copy: Copy) -> Copy | None:
         """Return a replica as it was in the earlier sample; ``None`` if there is no such sample, or it lacks it."""
@@ -329,9 +352,8 @@ class Comparison(Struct, frozen=True):
     def _lacks_by_numbers(self, replica: Copy, other: Copy) -> bool:
         """Tell whether ``replica`` would lack messages of ``other`` if both had been read at the same instant.
 
-        ``first`` and ``last`` are sequences. ``removed`` counts the sequences up to the last one that have no message,
-        and ``gaps`` those after the first message. A replica lacks messages if it ends earlier or with another message,
-        begins later, or has removed more than its later messages explain.
+        It would if it ends at an earlier sequence or with another message, if only it is empty, or if it has removed
+        messages without an explanation.
         """
         if replica.last < other.last or _end_differently(replica, other):
             return True
@@ -339,11 +361,19 @@ class Comparison(Struct, frozen=True):
             return not other.is_empty
         if replica.messages is None or other.messages is None:
             return False  # only the last message is known, and ``replica`` has reached it
-        # ``outstanding`` is the number of unacknowledged messages, which every intact replica must have
+        # Every intact replica has the ``outstanding`` messages, which are not acknowledged yet. If only ``other`` has
+        # too few, the loss is in ``other``, and the gaps of ``replica`` are acknowledged messages.
         if other.messages < self.outstanding <= replica.messages:
-            return False  # its gaps are acknowledged messages, and ``other`` has lost some that are not
-        # If ``replica`` is ahead, each later message can have replaced an earlier one. That needs a stream with a limit
-        # or a rollup, or one whose replicas also remove messages by themselves.
+            return False
+        return self._has_unexplained_removals(replica, other)
+
+    def _has_unexplained_removals(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` begins later or has removed more than its lead over ``other`` explains.
+
+        In some streams, such as those with a limit or a rollup, each new message can replace an older one. A replica
+        that is 3 sequences ahead may then have removed 3 more messages. ``removed`` counts all sequences up to the
+        last one that have no message, and ``gaps`` counts only those after the first message.
+        """
         can_replace = self.removals.overwrites or not self.removals.has_only_logged_removals
         explained_removals = replica.last - other.last if can_replace else 0
         lacks_first_messages = not explained_removals and 0 < other.first < replica.first
@@ -363,33 +393,38 @@ class Comparison(Struct, frozen=True):
     def _has_lost_while_busy(self, replica: Copy, other: Copy) -> bool:
         """Tell whether ``replica`` is proven to lack messages that ``other`` keeps, while clients write.
 
-        ``last`` is the sequence of a replica's last message. While clients write, a replica can merely lag, so fewer
-        messages prove nothing. There are three proofs: ``replica`` has removed more messages than a replica that is
-        ahead of it, it has stopped storing, or it lacks the messages in two samples.
+        While clients write, a replica can merely lag, so having fewer messages proves nothing. There are three proofs:
+        ``replica`` has removed more messages than a replica that is ahead of it, it has stopped storing messages, or it
+        lacks messages in two samples.
         """
-        # Without TTLs and removal by acknowledgement, gaps come only from the Raft log. ``other`` is further in that
-        # log, so it has applied every deletion that ``replica`` can have applied.
-        if self.removals.has_only_logged_gaps and replica.last < other.last and self.has_removed_more(replica, other):
+        if self._has_removed_more_although_behind(replica, other):
             return True
         replica_before = self.earlier(replica)
         other_before = self.earlier(other)
         if replica_before is None or other_before is None:
             return False  # any other proof needs two samples
+        # ``replica`` was behind in the first sample, and has stored nothing since, although it had the time to catch up
         is_stuck_behind = replica_before.last == replica.last < other_before.last
-        # the samples must be far enough apart for a replica that is in sync to apply what its leader has
         if is_stuck_behind and self.seconds >= REPLICATION:
-            return True  # it counts as current, but stores nothing
+            return True
         if self.removals.has_ttl:
             return False  # any message can have expired
         return self._lacks_in_both_samples(replica, other, replica_before, other_before)
 
+    def _has_removed_more_although_behind(self, replica: Copy, other: Copy) -> bool:
+        """Tell whether ``replica`` is behind ``other``, and yet has removed more messages, which proves a loss.
+
+        This holds in a stream whose gaps come only from the Raft log, and not from TTLs or acknowledgements. ``other``
+        is further in that log, so it has applied every deletion that ``replica`` can have applied.
+        """
+        is_behind = replica.last < other.last
+        return self.removals.has_only_logged_gaps and is_behind and self.has_removed_more(replica, other)
+
     def _lacks_in_both_samples(self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy) -> bool:
         """Tell whether ``replica`` lacks messages of ``other`` in both samples, so that no delay explains it.
 
-        The signs are further gaps, missing unacknowledged messages, missing values of a bucket, and further removals.
-
-        The ``_before`` values are from the first sample, ``self.seconds`` earlier. ``removed`` counts all sequences up
-        to the last one that have no message, and ``gaps`` only those after the first message.
+        The ``_before`` values are from the first sample, which is ``self.seconds`` older. Any one of four signs is
+        enough: the same extra gaps, missing unacknowledged messages, missing values of a bucket, or extra removals.
         """
         had_time_to_replicate = self.seconds >= REPLICATION
         if had_time_to_replicate:
@@ -401,43 +436,53 @@ class Comparison(Struct, frozen=True):
         # the last two signs apply only to a replica that has removed more messages
         if replica.removed <= other.removed:
             return False
-        # a purge lets the numbers fall, and reaches the replicas one after the other
-        may_be_purged = _has_shrunk(replica, replica_before) or _has_shrunk(other, other_before)
-        lacks_values = self._has_fewer_values(replica, other) and self._has_fewer_values(replica_before, other_before)
-        if lacks_values and not may_be_purged:
+        if self._lacks_values_in_both_samples(replica, other, replica_before, other_before):
             return True
-        # the further removals count if ``other`` does not catch up with them
         return self._keeps_extra_removals(replica, other, replica_before, other_before)
 
-    def _keeps_extra_removals(self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy) -> bool:
-        """Tell whether ``replica`` has removed more messages than ``other`` because it lost them, and not by a lag.
+    def _lacks_values_in_both_samples(
+        self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy
+    ) -> bool:
+        """Tell whether ``replica`` has fewer values of a bucket than ``other``, both now and in the first sample.
 
-        ``removed`` counts the sequences up to the last one that have no message. The ``_before`` values are from the
-        first of two samples, which are ``self.seconds`` apart. ``is_consumed`` means that acknowledgements remove
-        messages, and ``self.outstanding`` is the number of unacknowledged messages.
+        A purge reaches the replicas one after the other. So the difference proves nothing if either replica has shrunk.
+        """
+        may_be_purged = _has_shrunk(replica, replica_before) or _has_shrunk(other, other_before)
+        lacks_values = self._has_fewer_values(replica, other) and self._has_fewer_values(replica_before, other_before)
+        return lacks_values and not may_be_purged
+
+    def _keeps_extra_removals(self, replica: Copy, other: Copy, replica_before: Copy, other_before: Copy) -> bool:
+        """Tell whether ``replica`` has removed more messages because it lost them, and not because ``other`` lags.
+
+        The ``_before`` values are from the first of two samples, which are ``self.seconds`` apart. If ``other`` merely
+        lags, the difference in removed messages changes between the samples. After a loss, it stays the same.
         """
         is_difference_constant = replica.removed - other.removed == replica_before.removed - other_before.removed
-        # In a bucket (it denies deletes), each removal comes with a new message. A busy bucket removes more messages
-        # between two samples than the replica lacks, so each sample is compared by itself.
-        is_in_each_sample = self.has_removed_more(replica, other) and self.has_removed_more(
-            replica_before, other_before
-        )
-        if self.removals.denies_delete and is_in_each_sample:
-            # a lag would change the difference; where acknowledgements remove messages, the difference proves nothing
-            return is_difference_constant and not self.removals.is_consumed
-        # elsewhere, ``other`` must have had the time to make the same removals, and still not have made them
+        has_removed_more = self.has_removed_more(replica, other)
+        had_removed_more = self.has_removed_more(replica_before, other_before)
+        acknowledgements_remove_messages = self.removals.is_consumed
+        # A busy bucket replaces more values between two samples than a replica has lost. So the replicas of a bucket
+        # are compared within each sample.
+        is_bucket = self.removals.denies_delete
+        if is_bucket and has_removed_more and had_removed_more:
+            return is_difference_constant and not acknowledgements_remove_messages
+        # in any other stream, ``other`` must still keep messages that ``replica`` had removed in the first sample
         if self.seconds < REPLICATION or not self.has_removed_more(replica_before, other):
             return False
-        if not self.removals.is_consumed:
-            # without acknowledgements, nothing else can delay a removal
-            return True
-        # Acknowledgements can reach ``other`` late for long, but the difference then does not stay the same. Servers
-        # of different versions can keep acknowledged messages, though.
+        if acknowledgements_remove_messages:
+            return not self._can_acknowledgements_explain(replica_before, is_difference_constant=is_difference_constant)
+        return True
+
+    def _can_acknowledgements_explain(self, replica_before: Copy, *, is_difference_constant: bool) -> bool:
+        """Tell whether a replica may have removed more messages than another only because they were acknowledged.
+
+        Acknowledgements can reach the other replica late, but the difference then changes between the samples. Servers
+        of different versions can also keep acknowledged messages for good. Neither is an explanation if the replica had
+        removed more messages in the first sample than can have been acknowledged.
+        """
         may_keep_acknowledged = self.has_mixed_versions and self.outstanding > 0
-        # it is a loss in any case if ``replica`` had removed more messages than can have been acknowledged
-        return (is_difference_constant and not may_keep_acknowledged) or self._had_removed_unacknowledged(
-            replica_before
-        )
+        is_plausible = not is_difference_constant or may_keep_acknowledged
+        return is_plausible and not self._had_removed_unacknowledged(replica_before)
 
     def _lacks_unacknowledged(self, replica: Copy, other: Copy) -> bool:
         """Tell whether only ``replica`` lacks unacknowledged messages, and their expiry does not explain that."""

@@ -168,9 +168,6 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> O
     """Return where the running ``value`` of a setting comes from, given that no visible option sets it.
 
     ``written`` is the value in nats.config; ``None`` if the file does not set it.
-
-    If the values differ, the state of the file decides: LOADED means that the server runs with its present content,
-    CHANGED that it does not, and NEWER that the file was written after it was loaded.
     """
     config = node.configured(key)
     if not isinstance(config, Seen):
@@ -179,13 +176,27 @@ def _origin(node: Node, key: str, value: str, written: Located[str] | None) -> O
         return Origin.ENVIRONMENT
     if written is not None and written.value == value:
         return Origin.FILE
-    state = file_state(node)
     if written is None:
-        if state is FileState.CHANGED:
-            return Origin.UNKNOWN  # the former file may have set it
-        # the server computes the defaults of its names and of its JetStream limits; all others are fixed for its
-        # version
-        return Origin.COMPUTED if key in _COMPUTED else Origin.VERSION_DEFAULT
+        return _origin_of_unwritten_value(node, key)
+    return _origin_of_differing_value(node)
+
+
+def _origin_of_unwritten_value(node: Node, key: str) -> Origin:
+    """Return where a running value comes from if nats.config does not set it: normally from a default.
+
+    The server computes the defaults of its names and of its JetStream limits. All others are fixed for its version.
+    """
+    if file_state(node) is FileState.CHANGED:
+        return Origin.UNKNOWN  # the file that the server has loaded may have set it
+    return Origin.COMPUTED if key in _COMPUTED else Origin.VERSION_DEFAULT
+
+
+def _origin_of_differing_value(node: Node) -> Origin:
+    """Return where a running value comes from if nats.config sets another value.
+
+    If the file has changed, or was written after the server loaded it, the value comes from the former file.
+    """
+    state = file_state(node)
     if state in {FileState.CHANGED, FileState.NEWER}:
         return Origin.FORMER_FILE
     # If the server has started with this very file, something has overridden the value at the start. A reload proves
@@ -241,26 +252,34 @@ def written_values(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
     A key can come twice; the later value counts. Values that the server replaces with its default are omitted.
     """
     for setting in config.settings:
-        # Take the positive numbers and durations as they are; the server replaces 0, and most negative numbers, with
-        # its default. Ports, sizes and routes follow in their parsed form.
+        # the server replaces 0, and most negative numbers, with its default
         if re.fullmatch(_POSITIVE_NUMBER_OR_SECONDS, setting.shown):
             yield setting.key, Located(setting.shown, setting.where)
-    cluster = config.cluster
-    route_listen = cluster.listen if cluster else None
+    yield from _written_ports(config)
+    yield from _written_jetstream_limits(config)
+    # ``lacking`` is ``None`` if no unresolved variable or include can hide a route
+    if config.cluster is not None and config.lacking(ROUTES) is None:
+        addresses = sorted({route.address for route in config.cluster.routes})
+        yield ROUTES, Located(", ".join(addresses), config.cluster.where)
+    # the names of server and cluster, TLS on the routes, the operators and the system account
+    yield from _written_membership(config)
+
+
+def _written_ports(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
+    """Yield the client, route and WebSocket ports that a nats.config sets to a positive number."""
+    route_listen = config.cluster.listen if config.cluster else None
     listeners = {"port": config.client, "cluster.port": route_listen, "websocket.port": config.websocket}
     for key, listen in listeners.items():
         if listen and listen.port > 0:
             yield key, Located(str(listen.port), listen.where)
+
+
+def _written_jetstream_limits(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
+    """Yield the disk and memory limits of JetStream in bytes, if a nats.config sets them and they are not negative."""
     if jetstream := config.jetstream:
         for key, size in ((MAX_FILE, jetstream.max_file), (MAX_MEMORY, jetstream.max_memory)):
             if size is not None and size >= 0:
                 yield key, Located(str(size), jetstream.where)
-    # ``lacking`` is ``None`` if no unresolved variable or include can hide a route
-    if cluster is not None and config.lacking(ROUTES) is None:
-        addresses = sorted({route.address for route in cluster.routes})
-        yield ROUTES, Located(", ".join(addresses), cluster.where)
-    # the names of server and cluster, TLS on the routes, the operators and the system account
-    yield from _written_membership(config)
 
 
 def _written_membership(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
@@ -276,6 +295,11 @@ def _written_membership(config: NatsConfig) -> Iterator[tuple[str, Located[str]]
         is_tls_known = config.lacking(ROUTE_TLS, "tls") is None
         if is_tls_known:
             yield ROUTE_TLS, Located(_describe_tls(is_on=config.cluster.has_tls), config.cluster.where)
+    yield from _written_identity(config)
+
+
+def _written_identity(config: NatsConfig) -> Iterator[tuple[str, Located[str]]]:
+    """Yield the keys of the operators in a nats.config if all their JWTs are valid, and its system account."""
     operator_keys = [operator.value.subject for operator in config.operators if isinstance(operator.value, Token)]
     are_all_jwts_valid = len(operator_keys) == len(config.operators)
     if operator_keys and are_all_jwts_valid:

@@ -175,28 +175,35 @@ def _is_misnamed(cluster: Cluster, node: Node) -> bool:
 
 
 def _quorum_from_report(cluster: Cluster, report: _MetaReport) -> Quorum:
-    """Match the peers that one server reports to the nodes. Peers that match no node count as removed.
+    """Match the peers of the meta group that one server reports to the nodes. Peers without a node count as removed.
 
     If the peers cannot be matched with certainty, every node counts as a member, and no peer as removed.
+    """
+    size = report.view.size
+    labels_by_id = _reported_peers(report)
+    lists_all_peers = len(labels_by_id) >= size
+    # a peer ID is a hash of the server name, so a node whose server name is unknown may be any of the peers
+    knows_all_names = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    if not lists_all_peers or not knows_all_names:
+        return Quorum(size, members=_node_names(cluster))
+    node_names = _node_names_by_peer_id(cluster)
+    members = frozenset(node_names[peer] for peer in labels_by_id if peer in node_names)
+    return Quorum(size, members, removed=tuple(_peers_without_node(cluster, labels_by_id)))
 
-    The ``view`` of the report lists the leader by its name, and the other peers as ``replicas``; its ``size`` counts
-    all of them. A peer ID is a hash of the server name. A label is the name, or the ID if the name is unknown.
+
+def _reported_peers(report: _MetaReport) -> dict[str, str]:
+    """Return a label for each peer in a report of the meta group, by peer ID. The label is its name, or else its ID.
+
+    The report names the leader separately from the other peers. A follower omits itself (jetstream_cluster.go,
+    clusterInfo), so the reporting server is added if exactly one peer is missing.
     """
     view = report.view
     labels_by_id = {_id_of(peer): peer.label for peer in view.replicas}
     if view.leader:
         labels_by_id[peer_id(view.leader)] = view.leader
     if len(labels_by_id) == view.size - 1:
-        # a follower omits itself from the list (jetstream_cluster.go, clusterInfo)
         labels_by_id.setdefault(peer_id(report.node.peer_name), report.node.name)
-    lists_all_peers = len(labels_by_id) >= view.size
-    # a node whose server name is unknown may be any of the peers
-    knows_all_names = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
-    if not lists_all_peers or not knows_all_names:
-        return Quorum(view.size, members=_node_names(cluster))
-    node_names = _node_names_by_peer_id(cluster)
-    members = frozenset(node_names[peer] for peer in labels_by_id if peer in node_names)
-    return Quorum(view.size, members, removed=tuple(_peers_without_node(cluster, labels_by_id)))
+    return labels_by_id
 
 
 def _peers_without_node(cluster: Cluster, labels_by_id: Mapping[str, str]) -> Iterator[MetaPeer]:

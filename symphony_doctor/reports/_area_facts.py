@@ -8,7 +8,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from symphony_doctor.model.overview import CopyState, NodeState, Overview, Placement, RouteState
+from symphony_doctor.model.overview import CopyState, NodeState, NodeView, Overview, Placement, RouteState
 from symphony_doctor.model.policy import SYSTEM_BUCKETS
 from symphony_doctor.model.report import Report, Status
 from symphony_doctor.reports._words import duration, listing, plural
@@ -51,19 +51,28 @@ def _nodes(report: Report) -> Fact | None:
     running = [node for node in nodes if node.state is NodeState.UP]
     if not running:
         return None
-    may_have_peers = report.has_unread_config or any(stream.num_replicas > 1 for stream in report.overview.streams)
-    if len(nodes) == 1 and may_have_peers:
+    if len(nodes) == 1 and _may_have_peers(report):
         count = Count("nodes-up", 1, 1, is_partial=True)
         return Fact(f"{_node_group([nodes[0].name])} is up; its peers are unknown", is_complete=False, count=count)
-
-    are_all_up = len(running) == len(nodes)
-    has_member_list = any({"files", "nats"}.intersection(node.sources) for node in report.nodes)
-    # without such a list, the nodes are known from the greeting of a server, which names only the peers that run
-    may_miss_down_nodes = report.has_unread_config and not has_member_list
-    if are_all_up and may_miss_down_nodes:
+    if len(running) == len(nodes) and _may_miss_down_nodes(report):
         count = Count("nodes-up", len(running), len(nodes), is_partial=True)
         return Fact(f"{len(running)} are up; there may be others", is_complete=False, count=count)
+    return _share_of_running_nodes(running, nodes)
 
+
+def _may_have_peers(report: Report) -> bool:
+    """Tell whether the only known node may have peers, because a nats.config is unread or a stream is replicated."""
+    return report.has_unread_config or any(stream.num_replicas > 1 for stream in report.overview.streams)
+
+
+def _may_miss_down_nodes(report: Report) -> bool:
+    """Tell whether the nodes are known only from the greeting of a server, which names only the peers that run."""
+    has_member_list = any({"files", "nats"}.intersection(node.sources) for node in report.nodes)
+    return report.has_unread_config and not has_member_list
+
+
+def _share_of_running_nodes(running: Sequence[NodeView], nodes: Sequence[NodeView]) -> Fact:
+    """State that, say, ``2 of 3 are up``. Add the nodes whose state is unknown, or else the running versions."""
     verb = "is" if len(running) == 1 else "are"
     text = f"{len(running)} of {len(nodes)} {verb} up"
     unknown_nodes = [node.name for node in nodes if node.state is NodeState.UNKNOWN]
@@ -72,7 +81,7 @@ def _nodes(report: Report) -> Fact | None:
     elif versions := {node.version for node in running if node.version}:
         text += f"; nats-server {listing(sorted(versions), 3)}"
     count = Count("nodes-up", len(running), len(nodes), is_partial=bool(unknown_nodes))
-    return Fact(text, is_complete=are_all_up, count=count)
+    return Fact(text, is_complete=len(running) == len(nodes), count=count)
 
 
 def _configuration(report: Report) -> Fact | None:
@@ -118,9 +127,6 @@ def _streams(report: Report) -> Fact | None:
     """State how many streams have a leader, and whether their replicas are current.
 
     If no leader reported its state, the statement rests on the files. Return ``None`` if these show nothing either.
-
-    An example is ``35 streams have 3 current replicas``. If any replica is not current, the text only says that the
-    streams have a leader. The fact ``is_complete`` if every replica is known to be current or merely lagging.
     """
     streams = report.overview.streams
     led_streams = [stream for stream in streams if _has_leading_replica(stream)]
@@ -129,30 +135,43 @@ def _streams(report: Report) -> Fact | None:
         if streams and _nodes_agree(report, "JS002"):
             return Fact("all replicas have their files; no leader reported its state", is_complete=False)
         return None
-
-    replica_states: set[CopyState] = set()
-    for stream in led_streams:
-        replica_states.update(copy.state for copy in stream.copies)
-    are_all_current = replica_states <= _CURRENT and not any(stream.is_faulty for stream in led_streams)
-    replica_counts = {stream.num_replicas for stream in led_streams}
-    common_replica_count = None
-    if not are_all_current:
-        condition = "a leader"
-    elif len(replica_counts) == 1:
-        common_replica_count = replica_counts.pop()
-        condition = plural(common_replica_count, "current replica")
-    else:
-        condition = "current replicas"
-
-    verb = "has" if len(led_streams) == 1 else "have"
-    text = f"{_stream_group(led_streams)} {verb} {condition}"
     is_partial = len(led_streams) < len(streams) or report.overview.may_lack_streams
+    return _fact_on_led_streams(led_streams, is_partial=is_partial)
+
+
+def _fact_on_led_streams(streams: list[Placement], *, is_partial: bool) -> Fact:
+    """State what some streams with a leader have, as in ``35 streams have 3 current replicas``.
+
+    ``is_partial`` means that there may be further streams. The fact counts as complete if every replica is current or
+    merely lagging, because a replica is often a few messages behind while clients write.
+    """
+    replica_states: set[CopyState] = set()
+    for stream in streams:
+        replica_states.update(copy.state for copy in stream.copies)
+    condition, common_replica_count = _common_condition(streams, replica_states)
+    verb = "has" if len(streams) == 1 else "have"
+    text = f"{_stream_group(streams)} {verb} {condition}"
     if is_partial:
         text += "; others unknown"
     # the same statement as numbers: how many streams of how many, and the replicas of each
-    count = Count("led-streams", len(led_streams), len(led_streams), is_partial, common_replica_count)
-    # while clients write, a replica is often a few messages behind
+    count = Count("led-streams", len(streams), len(streams), is_partial, common_replica_count)
     return Fact(text, is_complete=replica_states <= {*_CURRENT, CopyState.LAGGING}, count=count)
+
+
+def _common_condition(streams: list[Placement], replica_states: set[CopyState]) -> tuple[str, int | None]:
+    """Return the best phrase for what all these streams have, and the number of replicas if the phrase names one.
+
+    The phrase is "3 current replicas", or "current replicas" if their numbers differ, or only "a leader" if any replica
+    is not current. ``replica_states`` are the states that occur among their replicas.
+    """
+    are_all_current = replica_states <= _CURRENT and not any(stream.is_faulty for stream in streams)
+    if not are_all_current:
+        return "a leader", None
+    replica_counts = {stream.num_replicas for stream in streams}
+    if len(replica_counts) != 1:
+        return "current replicas", None
+    replica_count = replica_counts.pop()
+    return plural(replica_count, "current replica"), replica_count
 
 
 def _has_leading_replica(stream: Placement) -> bool:
@@ -172,6 +191,15 @@ def degraded_streams(overview: Overview) -> Fact | None:
     is_partial = overview.may_lack_streams or any(_is_unexamined(stream) for stream in overview.streams)
     count = Count("degraded-streams", len(faulty), len(overview.streams), is_partial)
     share = f"at least {len(faulty)}" if is_partial else f"{len(faulty)} of {len(overview.streams)}"
+    return _describe_degradation(faulty, share, count)
+
+
+def _describe_degradation(faulty: list[Placement], share: str, count: Count) -> Fact:
+    """Complete a statement that begins with ``share``, such as ``2 of 35``, by what is wrong with the faulty streams.
+
+    Give their numbers of replicas if these are certain and the same for all. Otherwise count those without a leader, if
+    there are any.
+    """
     have = "has" if len(faulty) == 1 else "have"
 
     working_and_wanted = {(_working_replica_count(stream), stream.num_replicas) for stream in faulty}

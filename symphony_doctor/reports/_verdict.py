@@ -61,7 +61,7 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     # the area rows already report the skipped checks
     skipped = skipped_words(report)
     doubts = [doubt for doubt in doubts_of(report) if doubt != skipped]
-    # a suffix that counts the muted findings, and a phrase on whether clients can write; both can be empty
+    # ``muted`` is a suffix that counts the muted findings, and ``writes`` says whether clients can write
     muted = muted_words(report)
     writes = writes_of(report).text
     if problem_counts:
@@ -74,12 +74,19 @@ def _sentences(report: Report, problem_counts: str, *, is_proven: bool) -> list[
     if not report.results:
         return ["No check ran", *doubts]
     if is_proven:
-        # as in "Healthy as seen from node1"
-        state = f"Healthy as seen {partial_view(report)}" if skipped_checks(report) else "Healthy"
-        return [f"{state}: {writes or 'no problem was found'}{muted}"]
+        return [_healthy_sentence(report, writes) + muted]
     # the sentence on the incomplete state names the timeouts already
     other_doubts = [doubt for doubt in doubts if doubt != timeout_words(report)]
     return [_incomplete_state(report) + muted, *other_doubts]
+
+
+def _healthy_sentence(report: Report, writes: str) -> str:
+    """Call the cluster healthy. If checks were skipped, limit that statement, as in "Healthy as seen from node1".
+
+    ``writes`` is a phrase that says whether clients can write; it is empty if that is unknown.
+    """
+    state = f"Healthy as seen {partial_view(report)}" if skipped_checks(report) else "Healthy"
+    return f"{state}: {writes or 'no problem was found'}"
 
 
 def _incomplete_state(report: Report) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from symphony_doctor.model.report import BaselineChanges, EarlierFinding, Report
+from symphony_doctor.model.report import BaselineChanges, EarlierFinding, Report, ReportedFinding
 from symphony_doctor.reports.comparison import compare, severity_of
 from symphony_doctor.reports.json_v1 import FindingV1, ReportV1, convert
 
@@ -21,18 +21,24 @@ def narrowed(report: Report, before: ReportV1) -> Report:
     worse_ids = {current.id for earlier, current in comparison.changed if severity_of(current) > severity_of(earlier)}
     milder = [current for _, current in comparison.changed if current.id not in worse_ids]
     shown_ids = {finding.id for finding in comparison.new} | worse_ids
-    shown = []
-    for reported in report.findings:
-        if reported.id in shown_ids:
-            cause = reported.cause if reported.cause in shown_ids else None
-            shown.append(replace(reported, cause=cause))
+
     changes = BaselineChanges(
         at=before.generated_at,
         still=tuple(map(_earlier_finding, (*comparison.still, *milder))),
         gone=tuple(map(_earlier_finding, comparison.gone)),
         unknown=tuple(map(_earlier_finding, comparison.unknown)),
     )
-    return replace(report, findings=tuple(shown), since=changes)
+    return replace(report, findings=_select_findings(report, shown_ids), since=changes)
+
+
+def _select_findings(report: Report, ids: set[str]) -> tuple[ReportedFinding, ...]:
+    """Return the findings with these IDs. A finding whose cause is not among them loses the link to that cause."""
+    selected = []
+    for reported in report.findings:
+        if reported.id in ids:
+            cause = reported.cause if reported.cause in ids else None
+            selected.append(replace(reported, cause=cause))
+    return tuple(selected)
 
 
 def _earlier_finding(finding: FindingV1) -> EarlierFinding:

@@ -79,8 +79,8 @@ def _problem_section(problem: Problem) -> Iterator[str]:
 def _repair_lines(repair: Repair) -> Iterator[str]:
     """Yield the title of a repair, its `fix` commands and its manual steps, each after an empty line.
 
-    ``parts`` are labelled notes on the repair. ``fix_lead`` names the machine on which to run the `fix` commands. Each
-    of the ``blocks`` is a manual step: a sentence, and then its command lines.
+    ``parts`` are labelled notes on the repair. Each of the ``blocks`` is a manual step: a sentence, and then its
+    command lines.
     """
     caution = f" ({repair.caution})" if repair.caution else ""
     yield from ("", f"{_escape(repair.title)}{_escape(caution)}:")
@@ -88,16 +88,21 @@ def _repair_lines(repair: Repair) -> Iterator[str]:
         yield ""
         yield from (f"- **{label}:** {_escape(text)}" for label, text in repair.parts)
     if repair.fix_commands:
-        if repair.fix_lead:
-            yield from ("", _escape(repair.fix_lead))
-        yield from ("", *_code_block(repair.fix_commands))
-        if repair.by_hand:
-            yield from ("", "Or by hand:")
+        yield from _fix_command_lines(repair)
     for block in repair.blocks:
         if block.text:
             yield from ("", _escape(block.text))
         if block.lines:
             yield from ("", *_code_block(block.lines))
+
+
+def _fix_command_lines(repair: Repair) -> Iterator[str]:
+    """Yield where to run the `fix` commands of a repair, the commands, and a lead-in if manual steps follow."""
+    if repair.fix_lead:
+        yield from ("", _escape(repair.fix_lead))
+    yield from ("", *_code_block(repair.fix_commands))
+    if repair.by_hand:
+        yield from ("", "Or by hand:")
 
 
 def _code_block(commands: tuple[str, ...]) -> Iterator[str]:

@@ -65,15 +65,23 @@ def progress_lines(
         activity = _activity_text(waiting.get(key, ()), files.get(key), now)
         lines.append(f"  {name:<{name_width}}  {activity}")
 
-    max_lines = max(1, height - 3)
-    if len(lines) > max_lines:
-        lines = [*lines[:max_lines], f"  and {len(lines) - max_lines} more"]
-    free_lines = max_lines - len(lines)
-    if results and free_lines > 1:
-        result_lines = ["So far:", *(f"  {one_line(result)}" for result in results)]
-        lines += result_lines[:free_lines]
+    lines = _fit_to_height(lines, results, max_lines=max(1, height - 3))
     lines.insert(0, _heading(waiting, nodes, began, now, stopped=stopped))
     return tuple(line if len(line) < width else f"{line[: max(0, width - 2)]}…" for line in lines)
+
+
+def _fit_to_height(node_lines: list[str], results: Sequence[str], *, max_lines: int) -> list[str]:
+    """Return the lines of the nodes, and as many results as fit below them within ``max_lines``.
+
+    If the nodes alone need more lines, the list is cut, and one further line counts the omitted nodes.
+    """
+    if len(node_lines) > max_lines:
+        return [*node_lines[:max_lines], f"  and {len(node_lines) - max_lines} more"]
+    free_lines = max_lines - len(node_lines)
+    if not results or free_lines <= 1:
+        return node_lines
+    result_lines = ["So far:", *(f"  {one_line(result)}" for result in results)]
+    return node_lines + result_lines[:free_lines]
 
 
 def first_result(server: Evidence[Server], routes: Evidence[tuple[Route, ...]]) -> str:

@@ -26,9 +26,7 @@ def lagging_cluster(streams: int, *, lag: int, leader: int) -> Cluster:
     """
     base = healthy()
     names = [node.name for node in base.nodes]
-    # the one mirror and the bucket of the healthy sample cluster are the templates
-    (mirror,) = (stream.state for stream in base.streams if stream.config.mirror and stream.state)
-    (bucket,) = (stream.state for stream in base.streams if stream.name == "KV_jobs" and stream.state)
+    bucket, mirror = _template_bucket_and_mirror(base)
     followers = [name for name in names if name != names[leader]]
     replicas = tuple(Replica(name, current=False, offline=False, active=0.3, lag=lag) for name in followers)
     states: list[StreamState] = []
@@ -51,6 +49,13 @@ def lagging_cluster(streams: int, *, lag: int, leader: int) -> Cluster:
         for node in base.nodes
     ]
     return rebuilt(base, nodes)
+
+
+def _template_bucket_and_mirror(sample: Cluster) -> tuple[StreamState, StreamState]:
+    """Return the states of the bucket KV_jobs and of the only mirror in the healthy sample cluster."""
+    (mirror,) = (stream.state for stream in sample.streams if stream.config.mirror and stream.state)
+    (bucket,) = (stream.state for stream in sample.streams if stream.name == "KV_jobs" and stream.state)
+    return bucket, mirror
 
 
 def two_samples(streams: int) -> Cluster:

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 from symphony_doctor.model.log_history import EntryKind
 from symphony_doctor.model.lookup import items_of
@@ -85,31 +85,47 @@ def _lane_with_gaps(history: NodeHistory) -> Lane:
 def _still_absent(cluster: Cluster, lanes: Sequence[Lane], absences: Sequence[Absence], until: float) -> Iterator[str]:
     """Yield the names of the nodes that are still absent at ``until``, the end of the timeline.
 
-    A node is if a log ends during its absence, unless it has routes again. If the timeline reaches the present, a node
-    also is if it is down, or has no route while others have some.
+    Either the logs show that a node has left and not returned, or the timeline reaches the present and the node is
+    down or cut off now.
+    """
+    cause_by_absent_node = _absences_at_end_of_logs(lanes, absences, until)
+    reaches_present = until >= cluster.observed_at
+    for node in cluster.nodes:
+        cause = cause_by_absent_node.get(node.name)
+        is_absent_by_log = cause is not None and not _has_returned(node, cause)
+        if is_absent_by_log or (reaches_present and _is_down_or_cut_off(cluster, node)):
+            yield node.name
 
-    A lane has the period that the logs of one node cover. An absence ``is_open`` if its end is not in the logs, and
-    ``is_whole`` if it concerns all streams of the node. A mere lack of a quorum does not count.
+
+def _absences_at_end_of_logs(lanes: Sequence[Lane], absences: Sequence[Absence], until: float) -> dict[str, EventKind]:
+    """Return the cause of each absence that began by ``until`` and still lasts when a log ends, by node.
+
+    A lane has the period that the logs of one node cover. An absence counts only if it concerns all streams of its
+    node (``is_whole``), and is more than a lack of a quorum.
     """
     # ``covered`` is the begin and the end of the logs
     log_ends = {lane.covered[1] for lane in lanes if lane.covered}
-    cause_by_absent_node = {}
+    cause_by_node: dict[str, EventKind] = {}
     for absence in absences:
         lasts_to_end_of_log = absence.is_open and absence.at <= until and absence.until in log_ends
         if lasts_to_end_of_log and absence.is_whole and absence.cause.kind is not EventKind.NO_QUORUM:
-            cause_by_absent_node[absence.node] = absence.cause.kind
-    has_any_node_routes = any(items_of(node.routes) for node in cluster.nodes)
-    reaches_present = until >= cluster.observed_at
-    for node in cluster.nodes:
-        # a log shows neither the return of a peer at another address, nor that each new route is rejected
-        has_routes = bool(items_of(node.routes))
-        is_cut_off = has_any_node_routes and isinstance(node.routes, Seen) and not has_routes
-        is_absent_now = node.is_down or is_cut_off
-        is_absent_by_log = node.name in cause_by_absent_node and not has_routes
-        # a server that has disabled JetStream keeps its routes, so these do not show a return
-        lacks_jetstream = cause_by_absent_node.get(node.name) is EventKind.JETSTREAM_DISABLED
-        if lacks_jetstream or is_absent_by_log or (is_absent_now and reaches_present):
-            yield node.name
+            cause_by_node[absence.node] = absence.cause.kind
+    return cause_by_node
+
+
+def _has_returned(node: Node, cause_of_absence: EventKind) -> bool:
+    """Tell whether a node that is absent in the logs has routes again, for example because it has a new address.
+
+    A server that has disabled JetStream keeps its routes all along, so they do not show its return.
+    """
+    return bool(items_of(node.routes)) and cause_of_absence is not EventKind.JETSTREAM_DISABLED
+
+
+def _is_down_or_cut_off(cluster: Cluster, node: Node) -> bool:
+    """Tell whether a node is down, or is known to have no route while other nodes have routes."""
+    has_any_node_routes = any(items_of(other.routes) for other in cluster.nodes)
+    is_cut_off = has_any_node_routes and isinstance(node.routes, Seen) and not items_of(node.routes)
+    return node.is_down or is_cut_off
 
 
 def _with_container(absence: Absence, history: NodeHistory) -> Absence:
@@ -176,28 +192,33 @@ def _drafts(absences: Sequence[Absence], outages: Sequence[Outage]) -> list[_Epi
 def _begin_and_end(absence: Absence, draft: _EpisodeDraft) -> list[Event]:
     """Return the events that show an absence in its episode: its cause, and the node's return if that is known.
 
-    A running node's lack of a quorum gets no event if it only follows from the earlier trouble in the ``draft``.
-
     An absence is a period in which a node was down or had no quorum. It ``is_open`` if its end is not in the logs. The
     node returns with STARTED if its server had ended, and else with RETURNED. The end of a mere lack of a quorum gets
     no event.
     """
-    kind = absence.cause.kind
-    # shorter than the shortest election
-    is_brief = absence.until - absence.at < SHORTEST and not absence.is_open
-    total_outages = (outage for outage in draft.outages if outage.scope is Scope.ALL)
-    # the margin excludes an absence that began together with the outage, as the times in logs are not exact
-    begins_during_outage = any(outage.at + _SAME_EVENT / 2 < absence.at < outage.until for outage in total_outages)
-    was_running = kind not in DOWN
-    is_only_consequence = was_running and draft.events and (is_brief or begins_during_outage)
-    if is_only_consequence:
+    if _is_only_consequence(absence, draft):
         return []
+    kind = absence.cause.kind
     if absence.is_open or kind is EventKind.NO_QUORUM:
         return [absence.cause]
     has_server_ended = kind in DOWN and kind is not EventKind.LEFT
     if has_server_ended:
         return [absence.cause, Event(absence.until, EventKind.STARTED, absence.node)]
     return [absence.cause, Event(absence.until, EventKind.RETURNED, absence.node, absence.cause.detail)]
+
+
+def _is_only_consequence(absence: Absence, draft: _EpisodeDraft) -> bool:
+    """Tell whether the absence of a running node only follows from the earlier events of an episode.
+
+    It does if it was shorter than the shortest election, or if it began while the whole cluster had an outage.
+    """
+    was_running = absence.cause.kind not in DOWN
+    if not was_running or not draft.events:
+        return False
+    is_brief = absence.until - absence.at < SHORTEST and not absence.is_open
+    total_outages = (outage for outage in draft.outages if outage.scope is Scope.ALL)
+    # the margin excludes an absence that began together with the outage, as the times in logs are not exact
+    return is_brief or any(outage.at + _SAME_EVENT / 2 < absence.at < outage.until for outage in total_outages)
 
 
 def _instant_events(histories: Sequence[NodeHistory], peer_logs: Witnesses) -> Iterator[Event]:
@@ -242,18 +263,28 @@ def _events_of_node(history: NodeHistory) -> Iterator[Event]:
             yield Event(entry.at, _AS_EVENTS[entry.kind], history.name, entry.about or entry.text)
         elif entry.kind is EntryKind.READY:
             yield Event(entry.at, EventKind.STARTED, history.name)
-    if isinstance(node.server, Seen):
-        started_at = node.server.value.started_at - skew
-        loaded_at = node.server.value.config_loaded_at - skew
-        if not history.covers(started_at + _SAME_EVENT):
-            yield Event(started_at, EventKind.STARTED, history.name)
-        was_reloaded = loaded_at - started_at > _SAME_EVENT
-        if was_reloaded and not history.covers(loaded_at):
-            yield Event(loaded_at, EventKind.RELOADED, history.name)
+    yield from _start_and_reload_outside_logs(history, skew)
     # in a copy of the directory, the time of the file would be that of the copying
     is_original_directory = isinstance(node.instance, Seen)
     if is_original_directory and isinstance(node.nats_config, Seen) and node.nats_config.value.written_at:
         yield Event(node.nats_config.value.written_at - skew, EventKind.FILE_CHANGED, history.name, "nats.config")
+
+
+def _start_and_reload_outside_logs(history: NodeHistory, skew: float) -> Iterator[Event]:
+    """Yield the last start and the last reload that a running server reports, unless its logs cover those times.
+
+    ``skew`` is the number of seconds by which the node's clock is ahead of the doctor's.
+    """
+    server = history.node.server
+    if not isinstance(server, Seen):
+        return
+    started_at = server.value.started_at - skew
+    loaded_at = server.value.config_loaded_at - skew
+    if not history.covers(started_at + _SAME_EVENT):
+        yield Event(started_at, EventKind.STARTED, history.name)
+    was_reloaded = loaded_at - started_at > _SAME_EVENT
+    if was_reloaded and not history.covers(loaded_at):
+        yield Event(loaded_at, EventKind.RELOADED, history.name)
 
 
 def _episodes(drafts: list[_EpisodeDraft], events: Iterable[Event]) -> Iterator[Episode]:

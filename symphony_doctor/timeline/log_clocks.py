@@ -80,18 +80,13 @@ def clock_offset(node: Node) -> float | None:
 def _history_of_node(node: Node, now: float) -> NodeHistory:
     """Merge the entries of all logs of a node, corrected for their time zone and for the skew of its clock.
 
-    The lane of the result has the period that the logs cover, or the reason why there is no usable log.
+    The lane of the result has the period that the logs cover, or the reason why there is no usable log. The result is
+    anchored if the skew is known: its times then need no comparison with the logs of other nodes.
     """
-    if isinstance(node.log, Missing):
-        why = f"use {node_options('--ssh')}, or --log NAME=FILE" if node.directory is None else node.log.why
-        return NodeHistory(node, Lane(node.name, None, why))  # it covers no period
-    logs = [log for log in node.log.value if log.history is not None and log.last_at is not None]
+    all_logs = node.log.value if isinstance(node.log, Seen) else ()
+    logs = [log for log in all_logs if log.history is not None and log.last_at is not None]
     if not logs:
-        is_from_old_bundle = any(log.history is None for log in node.log.value)
-        why = "the bundle is too old" if is_from_old_bundle else "its log has no times"
-        return NodeHistory(node, Lane(node.name, None, why))
-    # the seconds by which the node's clock is ahead, or ``None``; if known, they anchor its times without the other
-    # logs
+        return NodeHistory(node, Lane(node.name, None, _why_no_usable_log(node)))  # it covers no period
     skew = clock_offset(node)
     shift_by_log = {log: _zone_shift(log, node) - (skew or 0.0) for log in logs}
     entries: list[HistoryEntry] = []
@@ -100,6 +95,14 @@ def _history_of_node(node: Node, now: float) -> NodeHistory:
             entries += _shifted(log.history.entries, shift_by_log[log])
     entries.sort(key=attrgetter("at"))
     return NodeHistory(node, _lane_of(node, logs, shift_by_log, now), tuple(entries), is_anchored=skew is not None)
+
+
+def _why_no_usable_log(node: Node) -> str:
+    """Tell the user why a node has no log for the timeline, or which option would supply one."""
+    if isinstance(node.log, Missing):
+        return f"use {node_options('--ssh')}, or --log NAME=FILE" if node.directory is None else node.log.why
+    is_from_old_bundle = any(log.history is None for log in node.log.value)
+    return "the bundle is too old" if is_from_old_bundle else "its log has no times"
 
 
 def _lane_of(node: Node, logs: list[Log], shift_by_log: dict[Log, float], now: float) -> Lane:
@@ -166,11 +169,7 @@ def _shift_by_elections(history: NodeHistory, reference: NodeHistory) -> float |
     """
     pairs = product(_leader_changes(history), _leader_changes(reference))
     differences = [other_time - time for (leader, time), (other_leader, other_time) in pairs if leader == other_leader]
-    pairs_per_second: Counter[int] = Counter()
-    for difference in differences:
-        if abs(difference) <= _MAX_ZONE_SECONDS:
-            # each difference counts for both whole seconds next to it
-            pairs_per_second.update((floor(difference), floor(difference) + 1))
+    pairs_per_second = _count_by_whole_second(differences)
     # a tie goes to the smaller shift
     commonest = max(pairs_per_second, key=lambda second: (pairs_per_second[second], -abs(second)), default=0)
     if abs(commonest) <= 1:
@@ -181,6 +180,18 @@ def _shift_by_elections(history: NodeHistory, reference: NodeHistory) -> float |
         return None
     # the exact shift comes from the differences that have counted for that second
     return median(difference for difference in differences if commonest - 1 <= difference < commonest + 1)
+
+
+def _count_by_whole_second(differences: list[float]) -> Counter[int]:
+    """Count the time differences near each whole second, and ignore those that are larger than any time zone.
+
+    A difference of 7.4 s counts for both 7 and 8, so that 6.9 s and 7.1 s are counted together.
+    """
+    counts: Counter[int] = Counter()
+    for difference in differences:
+        if abs(difference) <= _MAX_ZONE_SECONDS:
+            counts.update((floor(difference), floor(difference) + 1))
+    return counts
 
 
 def _leader_changes(history: NodeHistory) -> list[tuple[str, float]]:

@@ -115,21 +115,23 @@ def read_complaint(line: str) -> tuple[str, str] | None:
 
 
 def _text_of_warning_or_error(line: str) -> str:
-    """Return the text after the level of a line; empty unless the level is that of a warning or an error.
+    """Return the message of a log line if its level is warning or error, and else an empty text.
 
     The level is a tag such as ``[WRN]``, or a field such as ``level=warn``. If the line has both, the first counts.
-    Both patterns match any level, and capture only those of warnings and errors.
+    Both patterns match any level, but their group 1 is set only for a warning or an error.
     """
     tag = _LEVEL.search(line, 0, _MAX_LEVEL_OFFSET)
     field = _LEVEL_FIELD.search(line) if "level=" in line else None
-    # the tag counts; its group 1 is empty for any other level, and so is that of the field
     if field is None or (tag is not None and tag.start() < field.start()):
         return line[tag.end() :] if tag is not None and tag[1] else ""
-    if not field[1]:
-        return ""
+    return _message_of_fields(line, field.end()) if field[1] else ""
+
+
+def _message_of_fields(line: str, level_end: int) -> str:
+    """Return the text after ``msg=`` in a line, or else all after its level, without the quotes around the message."""
     _, _, message = line.partition("msg=")
-    text = message or line[field.end() :]
-    # remove the quotes around the message; among escaped quotes, the closing one is not searched
+    text = message or line[level_end:]
+    # if the message contains escaped quotes, the next quote need not be the closing one, so the closing one stays
     if text.startswith('"') and '\\"' not in text:
         return text[1:].replace('"', "", 1)
     return text.lstrip('"')

@@ -90,13 +90,7 @@ def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -
     The scope passes down the site, the enclosing blocks, the URL path that leads here, and the listeners. An HTTP proxy
     is ``reverse_proxy``; within a ``layer4`` block, ``proxy`` forwards TCP.
     """
-    if line is scope.site:
-        scope = replace(scope, blocks=(line,))
-    else:
-        # a site without braces was never entered as a line, so it is not among the blocks yet
-        outer_blocks = scope.blocks or (scope.site,)
-        url_path = caddy_listeners.path_within(line, scope.site, scope.path, redact)
-        scope = replace(scope, blocks=(*outer_blocks, line), path=url_path)
+    scope = _scope_inside(line, scope, redact)
     is_proxy = line.name == "reverse_proxy" or (line.name == "proxy" and scope.layer is Layer.TCP)
     if is_proxy:
         yield _pool(line, scope, file, redact)
@@ -107,6 +101,16 @@ def _pools(line: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -
             listeners = tuple(caddy_listeners.of_layer4(child, file))
             scope = replace(scope, layer=Layer.TCP, listeners=listeners, path=None)
         yield from _pools(child, scope, file, redact)
+
+
+def _scope_inside(line: Line, outer: _Scope, redact: Callable[[str], str]) -> _Scope:
+    """Return the context inside a line: the line joins the enclosing blocks, and can narrow the URL path."""
+    if line is outer.site:
+        return replace(outer, blocks=(line,))
+    # a site without braces was never entered as a line, so it is not among the blocks yet
+    outer_blocks = outer.blocks or (outer.site,)
+    url_path = caddy_listeners.path_within(line, outer.site, outer.path, redact)
+    return replace(outer, blocks=(*outer_blocks, line), path=url_path)
 
 
 def _pool(proxy: Line, scope: _Scope, file: str, redact: Callable[[str], str]) -> Pool:

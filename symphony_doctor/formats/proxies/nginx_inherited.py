@@ -46,23 +46,33 @@ def policies(
     Each ``add_header`` adds a policy, but the last ``more_set_headers`` replaces all others. If no line sets a policy,
     a missing include makes the result unknown.
     """
-    added: list[tuple[str, str]] = []
-    replacement: list[tuple[str, str]] = []
-    for line in lines:
-        # the forms are `add_header NAME VALUE` and `more_set_headers "NAME: VALUE" ...`; HEADER is the name
-        # Content-Security-Policy, in lower case
-        if line.name == "add_header" and len(line.arguments) > 1 and line.arguments[0].lower() == HEADER:
-            added.append((line.arguments[1], line.where))
-        elif line.name == "more_set_headers":
-            for argument in line.arguments:
-                name, colon, value = argument.partition(":")
-                if colon and name.lower() == HEADER:
-                    replacement = [(value, line.where)]
-    headers = replacement or added
+    headers = _policy_of_more_set_headers(lines) or _policies_of_add_header(lines)
     if not headers:
         return _missing_include(lines, "a content security policy") or Seen((), where)
     parsed = (content_policy.parse(expand(value), place, redact) for value, place in headers)
     return content_policy.joined(parsed, where)
+
+
+def _policies_of_add_header(lines: Sequence[Directive]) -> list[tuple[str, str]]:
+    """Return the value and the place of each line ``add_header Content-Security-Policy VALUE``."""
+    return [
+        (line.arguments[1], line.where)
+        for line in lines
+        if line.name == "add_header" and len(line.arguments) > 1 and line.arguments[0].lower() == HEADER
+    ]
+
+
+def _policy_of_more_set_headers(lines: Sequence[Directive]) -> list[tuple[str, str]]:
+    """Return the value and the place of the last ``more_set_headers "Content-Security-Policy: VALUE"``, if any."""
+    last_policy: list[tuple[str, str]] = []
+    for line in lines:
+        if line.name != "more_set_headers":
+            continue
+        for argument in line.arguments:
+            name, colon, value = argument.partition(":")
+            if colon and name.lower() == HEADER:
+                last_policy = [(value, line.where)]
+    return last_policy
 
 
 def _missing_include(block: Sequence[Directive], what: str) -> Missing | None:

@@ -100,8 +100,7 @@ class Maps:
                     continue
             if block.block is not None and variable.startswith("$"):
                 name = variable.removeprefix("$").strip("{}").lower()
-                entries = (entry for entry in block.block if block.name != "geo" or entry.name not in _OF_GEO)
-                self._maps[name] = source, tuple(entries)
+                self._maps[name] = source, _entries_with_value(block.name, block.block)
 
     def in_handshake(self, text: str, depth: int = 0) -> str | None:
         """Expand the variables in a text for a WebSocket handshake; ``None`` if the result is unknown."""
@@ -198,6 +197,11 @@ def _look_up(source_value: str, entries: Iterable[Directive]) -> str | None:
         elif key.removeprefix("\\").lower() == source_value.lower():
             return value
     return default if by_pattern is None else by_pattern
+
+
+def _entries_with_value(directive_name: str, entries: Iterable[Directive]) -> tuple[Directive, ...]:
+    """Return the entries of a ``map`` or ``geo`` block, without the options of ``geo``, such as ``ranges``."""
+    return tuple(entry for entry in entries if directive_name != "geo" or entry.name not in _OF_GEO)
 
 
 def _compile_key(key: str) -> re.Pattern[str] | None:

@@ -234,18 +234,26 @@ def _suspects_in_words(words: set[str], *, encoded: bool = False) -> Iterator[_S
 
     ``encoded`` is true if the words were decoded from base64; then they are not decoded again.
     """
-    for word in words:
-        if "@" in word:
-            logins = filter(_is_login, _LOGIN.finditer(word))
-            yield from (_SuspectText(login["password"], Suspicion.LOGIN) for login in logins)
-        if "$" in word or "*" in word:
-            yield from (_SuspectText(match[0], Suspicion.HASH) for match in _HASH.finditer(word))
+    yield from _logins_and_hashes(words)
     for word in _words_with_credential_name(words):
         pair = _unexplained_pair(word)
         if pair is not None:
             name, value = pair
             yield _SuspectText(value, Suspicion.VALUE, name)
     yield from _suspects_in_long_words(words, encoded=encoded)
+
+
+def _logins_and_hashes(words: set[str]) -> Iterator[_SuspectText]:
+    """Yield the password of each login such as ``user:password@host``, and each password hash.
+
+    The tests for single characters only save time: without them, the patterns cannot match.
+    """
+    for word in words:
+        if "@" in word:
+            logins = filter(_is_login, _LOGIN.finditer(word))
+            yield from (_SuspectText(login["password"], Suspicion.LOGIN) for login in logins)
+        if "$" in word or "*" in word:
+            yield from (_SuspectText(match[0], Suspicion.HASH) for match in _HASH.finditer(word))
 
 
 def _suspects_in_long_words(words: set[str], *, encoded: bool) -> Iterator[_SuspectText]:
@@ -375,20 +383,16 @@ def _unexplained_pair(word: str) -> tuple[str, str] | None:
 
     A word is `name=value`, or a chain such as `header:token=value`, in which each part can name the next one.
     """
-    is_variable_or_path = word.startswith("$") or (word[0] == "/" and word.count("/") > 1)
-    # a fingerprint is the doctor's own replacement for a secret
-    if _FINGERPRINT.search(word) is not None or is_variable_or_path:
+    if _is_harmless_by_form(word):
         return None
-    if ">" in word and word[0] != "<":
-        return None  # 'ACCOUNT > STREAM'
     # the separators are `=`, `:` and `>`
     parts = _PAIR.split(word, maxsplit=_MAX_PAIRS)
     for position, written_name in enumerate(parts[:-1]):
         name = written_name.strip("\"'\\<-").removeprefix("/")
-        # such keys are `stream`, `subject` or `bucket`, for example
+        # after a key such as `stream` or `bucket`, the rest of the word is a name that a tenant has chosen
         if _KEY_OF_CHOSEN_NAME.search(name) is not None:
-            return None  # the rest is a name that a tenant has chosen
-        # in `Authorization:Basic=value`, the value follows the scheme; the fragment matches either case and spelling
+            return None
+        # In `Authorization:Basic=value`, the value comes after the scheme. "uthori" also matches `authorisation`.
         has_scheme = "uthori" in name and position + 2 < len(parts)
         written_value = parts[position + 2] if has_scheme else parts[position + 1]
         value = written_value.strip("\"'\\")
@@ -397,6 +401,17 @@ def _unexplained_pair(word: str) -> tuple[str, str] | None:
         if value and _names_credential(name) and not _is_explained(name, value, in_sentence=may_be_prose):
             return name, value
     return None
+
+
+def _is_harmless_by_form(word: str) -> bool:
+    """Tell whether a word is a variable, a path, or a name such as ``ACCOUNT>STREAM``, or contains a fingerprint.
+
+    A fingerprint is the doctor's own replacement for a secret.
+    """
+    is_variable = word.startswith("$")
+    is_path = word[0] == "/" and word.count("/") > 1
+    is_stream_of_account = ">" in word and word[0] != "<"
+    return is_variable or is_path or is_stream_of_account or _FINGERPRINT.search(word) is not None
 
 
 def _names_credential(name: str) -> bool:
@@ -415,22 +430,31 @@ def _is_explained(name: str, value: str, *, in_sentence: bool) -> bool:
 
     ``in_sentence`` means that name and value may be part of prose, as in ``token: expired``.
     """
+    if _is_constant_or_public(name, value):
+        return True
+    # A weak name such as `key` or `auth` has many harmless uses, unless it has a strong part such as `api` or `pass`.
+    # After a weak name, only a long random value is suspicious.
+    if _WEAK_NAME.search(name) is not None and _STRONG_NAME.search(name) is None:
+        return not _is_opaque(value, _MIN_KEY_CHARACTERS)
+    if value.isdigit():
+        return _is_count(name, value)
+    # a plain word counts as prose, unless the name before it is an identifier such as `api_token` or `apiToken`
+    return in_sentence and value.strip(".,!").isalpha() and not _IDENTIFIER.search(name)
+
+
+def _is_constant_or_public(name: str, value: str) -> bool:
+    """Tell whether a value is a known constant, a public key, the word "Bearer", or the doctor's own public salt."""
     # a text can be cut off within the word "Bearer", as in `Authorization: Bea…`
     is_start_of_scheme = "bearer".startswith(value.rstrip(".…").lower())
     if _HARMLESS_VALUE.fullmatch(value) is not None or _is_public(value) or is_start_of_scheme:
         return True
-    if name == "key_salt" and _KEY_SALT.fullmatch(value) is not None:
-        return True  # the doctor's own salt is public
-    # after a weak name such as `key` or `auth`, without a strong part such as `api` or `pass`, only a long random value
-    # is suspicious
-    if _WEAK_NAME.search(name) is not None and _STRONG_NAME.search(name) is None:
-        return not _is_opaque(value, _MIN_KEY_CHARACTERS)
-    if value.isdigit():
-        # a number is a count if it is short, or if its name is a plural such as `tokens`, but not `pass`
-        is_plural = name.lower().endswith("s") and not name.lower().endswith("ss")
-        return len(value) < _MIN_PASSWORD_DIGITS or is_plural
-    # a plain word counts as prose, unless the name before it is an identifier such as `api_token` or `apiToken`
-    return in_sentence and value.strip(".,!").isalpha() and not _IDENTIFIER.search(name)
+    return name == "key_salt" and _KEY_SALT.fullmatch(value) is not None
+
+
+def _is_count(name: str, digits: str) -> bool:
+    """Tell whether a number is too short for a password, or follows a plural name such as `tokens` (but not `pass`)."""
+    is_plural = name.lower().endswith("s") and not name.lower().endswith("ss")
+    return len(digits) < _MIN_PASSWORD_DIGITS or is_plural
 
 
 _KEY_SALT: Final = re.compile(r"[0-9a-f]{16}")
@@ -480,15 +504,20 @@ def _run_kind(run: str, *, encoded: bool) -> Suspicion | None:
         return None
     decoded = None if encoded else _base64_text(run)
     if decoded is not None:
-        if _PRIVATE_BLOCK.search(decoded) is not None:
-            return Suspicion.KEY
-        # ``encoded`` keeps the search from decoding a second time
-        first_suspect = next(_suspects_in_words(_words(decoded), encoded=True), None)
-        return first_suspect.kind if first_suspect else None
+        return _kind_of_decoded_text(decoded)
     # Split a path or a name at its separators, and ignore the parts that have a harmless form, such as hexadecimal IDs
     # and plain words. The rest is suspicious if it is long and looks random.
     rest = "".join(part for part in _PART.split(run) if _KNOWN_FORM.fullmatch(part) is None)
     return Suspicion.OPAQUE if _is_opaque(rest, _MIN_OPAQUE_CHARACTERS) else None
+
+
+def _kind_of_decoded_text(decoded: bytes) -> Suspicion | None:
+    """Return the kind of the first secret in a text that was decoded from base64; ``None`` if it has none."""
+    if _PRIVATE_BLOCK.search(decoded) is not None:
+        return Suspicion.KEY
+    # ``encoded`` keeps the search from decoding a second time
+    first_suspect = next(_suspects_in_words(_words(decoded), encoded=True), None)
+    return first_suspect.kind if first_suspect else None
 
 
 def _is_opaque(text: str, min_length: int) -> bool:

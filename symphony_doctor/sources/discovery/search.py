@@ -78,16 +78,21 @@ def directories_in(words: list[str], base: str | None) -> list[str]:
     """
     directories: list[str] = []
     for argument in words:
-        option, equals, value = argument.partition("=")
-        is_option_with_value = bool(equals) and "/" not in option
-        text = value if is_option_with_value else argument
-        may_be_path = bool(text) and not text.startswith("-") and "\0" not in text
-        is_relative_without_base = base is None and not text.startswith("/")
-        if not may_be_path or is_relative_without_base:
-            continue
+        text = _possible_path(argument)
+        if text is None or (base is None and not text.startswith("/")):
+            continue  # it is not a path, or it is relative to an unknown directory
         path = posixpath.normpath(PurePosixPath(base or "/") / text)
         directories.append(path)
         # an argument without a slash counts as a file only if it has the suffix of a configuration
         if "/" in text or text.endswith((".config", ".conf")):
             directories.append(posixpath.dirname(path))
     return list(dict.fromkeys(directories))
+
+
+def _possible_path(argument: str) -> str | None:
+    """Return the value of ``--option=VALUE``, or else the whole argument; ``None`` if that cannot be a path."""
+    option, equals, value = argument.partition("=")
+    is_option_with_value = bool(equals) and "/" not in option
+    text = value if is_option_with_value else argument
+    may_be_path = bool(text) and not text.startswith("-") and "\0" not in text
+    return text if may_be_path else None

@@ -208,22 +208,14 @@ def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: 
         return specified(text, specifiers)
 
     # a leading dash marks a directory or a file as optional
-    working_directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
-    if working_directory == "~":
-        working_directory = home
+    written_directory = expand(unit.last("WorkingDirectory").lstrip("-")) or None
+    working_directory = home if written_directory == "~" else written_directory
     environment_files = [machine.at(expand(file).lstrip("-")) for file in unit.words("EnvironmentFile")]
     variables = _environment(machine, unit, expand)
     program = _program(unit)
     user = expand(unit.last("User"))
 
-    arguments = command_of(unit.last("ExecStart"))[1:]
-    may_name_path = any("/" in argument or "$" in argument for argument in arguments)
-    # the unit starts Symphony with nothing that could select a directory
-    is_bare_symphony = program == "symphony" and instance is None and not may_name_path
     command = _plain_command(unit, variables, expand)
-    expanded_texts = (*(command or ()), working_directory or "", *map(str, environment_files))
-    has_unknown_specifier = any("%" in text for text in expanded_texts)
-    creates_directory = bool(unit.last("StateDirectory") or unit.last("RuntimeDirectory"))
     return SymphonyUnit(
         path=files[0],
         name=stem,
@@ -234,15 +226,36 @@ def _symphony_unit(machine: Machine, unit: Unit, files: tuple[Path, ...], name: 
         program=program,
         user=_user_id(machine, user),
         has_other_rights=_has_other_rights(unit),
-        may_use_common_directory=stem == "symphony" or is_bare_symphony,
-        is_job=unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE,
+        may_use_common_directory=stem == "symphony" or _starts_bare_symphony(unit, program, instance),
+        is_job=_runs_once(unit),
         files=(*files, *environment_files),
         command=command or (),
         user_name=user,
-        # without a leading dash the directory must exist, unless systemd may create it
-        needs_working_directory=unit.last("WorkingDirectory").startswith("/") and not creates_directory,
-        is_plain=command is not None and not has_unknown_specifier,
+        needs_working_directory=_needs_working_directory(unit),
+        is_plain=command is not None and not _has_unknown_specifier(*command, working_directory, *environment_files),
     )
+
+
+def _starts_bare_symphony(unit: Unit, program: str, instance: str | None) -> bool:
+    """Tell whether a unit starts Symphony without an instance, a path or a variable that could select a directory."""
+    arguments = command_of(unit.last("ExecStart"))[1:]
+    may_name_path = any("/" in argument or "$" in argument for argument in arguments)
+    return program == "symphony" and instance is None and not may_name_path
+
+
+def _runs_once(unit: Unit) -> bool:
+    return unit.last("Type") == "oneshot" and unit.last("RemainAfterExit").lower() not in _TRUE
+
+
+def _needs_working_directory(unit: Unit) -> bool:
+    """Tell whether the WorkingDirectory must exist: no leading dash makes it optional, and systemd cannot create it."""
+    creates_directory = bool(unit.last("StateDirectory") or unit.last("RuntimeDirectory"))
+    return unit.last("WorkingDirectory").startswith("/") and not creates_directory
+
+
+def _has_unknown_specifier(*expanded_values: str | Path | None) -> bool:
+    """Tell whether any value still contains a ``%`` after the known specifiers were expanded."""
+    return any("%" in str(value) for value in expanded_values)
 
 
 def _specifiers(name: str, home: str | None) -> dict[str, str]:
@@ -263,14 +276,7 @@ def _plain_command(
 ) -> tuple[str, ...] | None:
     """Return the command in ExecStart with its variables replaced; ``None`` if the unit alone does not decide it."""
     line = expand_specifiers(unit.last("ExecStart"))
-    has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
-    # ExecStartPre may generate a file in /run anew for each start
-    is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
-    # ``command_of`` strips systemd's prefixes, `env` and `sh -c`, so it differs from a plain split if there are any
-    is_wrapped = command_of(line) != split(line)
-    # settings such as RootDirectory, BindPaths or DynamicUser change the paths, users or variables of the process
-    has_special_surroundings = any(map(unit.last, _NOT_PLAIN))
-    if has_unknown_variable or is_generated or is_wrapped or has_special_surroundings:
+    if _depends_on_more_than_unit(unit, line, variables):
         return None
     command: list[str] = []
     for argument in split(line):
@@ -281,6 +287,18 @@ def _plain_command(
         else:
             command.append(expanded)
     return tuple(command)
+
+
+def _depends_on_more_than_unit(unit: Unit, line: str, variables: Mapping[str, str]) -> bool:
+    """Tell whether the process may start with other arguments or files than the ExecStart ``line`` shows."""
+    has_unknown_variable = any((braced or bare) not in variables for braced, bare in _VARIABLE.findall(line))
+    # ExecStartPre may generate a file in /run anew for each start
+    is_generated = bool(unit.last("ExecStartPre")) and "/run/" in " ".join((line, *unit.words("EnvironmentFile")))
+    # ``command_of`` strips systemd's prefixes, `env` and `sh -c`, so it differs from a plain split if there are any
+    is_wrapped = command_of(line) != split(line)
+    # settings such as RootDirectory, BindPaths or DynamicUser change the paths, users or variables of the process
+    has_special_surroundings = any(map(unit.last, _NOT_PLAIN))
+    return has_unknown_variable or is_generated or is_wrapped or has_special_surroundings
 
 
 def _expand_variables(text: str, variables: Mapping[str, str]) -> str:

@@ -7,9 +7,9 @@ ports and the users of ordinary accounts each see a part.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -78,8 +78,8 @@ class ServerQuery(Struct, frozen=True):
             # this query does not depend on the system account, so it runs meanwhile
             early_service_query = tasks.begin("service", self._query_cluster_info(symphony_users))
             observations, has_system_access, ordinary_users = await self._query_as_system(users)
-            # If one of the given users is of the system account, the others can only be meant for the service. So its
-            # failure is then reported.
+            # If the operator gave a user of the system account, any further user can only be meant for Symphony's
+            # service. A failure of that service is then reported.
             is_service_required = has_system_access and len(ordinary_users) < len(users.given)
             queries = [
                 self._query_cluster_info(ordinary_users, is_required=is_service_required),
@@ -90,15 +90,26 @@ class ServerQuery(Struct, frozen=True):
                 for user in ordinary_users:
                     observations.append(UsedAccess(Means.ACCOUNT_CREDENTIALS, user.label, user.account or ""))
             else:
-                has_greetings = any(isinstance(observation, ServerAnswers) for observation in observations)
-                if not has_greetings:
-                    queries.append(self._read_greetings())
-                queries.append(self._query_monitoring_ports())
-                queries += [self._query_as_account(user) for user in (*symphony_users, *ordinary_users, *users.owners)]
+                account_users = (*symphony_users, *ordinary_users, *users.owners)
+                queries += self._queries_without_system_account(account_users, observations)
             query_tasks = [tasks.begin(number, query) for number, query in enumerate(queries)]
             for further_observations in await asyncio.gather(early_service_query, *query_tasks):
                 observations += further_observations
         return observations
+
+    def _queries_without_system_account(
+        self, account_users: Iterable[Credentials], earlier_observations: list[Observation]
+    ) -> list[Coroutine[Any, Any, list[Observation]]]:
+        """Return the queries, not yet started, that show as much as possible without a user of the system account.
+
+        They ask the monitoring ports, and query as each user. They also read the greetings, unless a failed login has
+        already done that.
+        """
+        has_greetings = any(isinstance(observation, ServerAnswers) for observation in earlier_observations)
+        queries = [] if has_greetings else [self._read_greetings()]
+        queries.append(self._query_monitoring_ports())
+        queries += [self._query_as_account(user) for user in account_users]
+        return queries
 
     async def _query_as_system(self, users: Users) -> _SystemAttempt:
         """Query the servers with one user after another, until a server accepts one as a user of the system account.
@@ -127,14 +138,10 @@ class ServerQuery(Struct, frozen=True):
                 return _SystemAttempt(
                     [*observations, *refusals, access], has_succeeded=True, ordinary_users=ordinary_users
                 )
-            failures = {varz.reason: varz for varz in varz_results if isinstance(varz, Missing)}
-            # the user may be of the system account, but has failed; record if its credentials were refused or have
-            # expired
-            if Reason.NOT_SYSTEM_ACCOUNT not in failures:
+            if not _is_of_ordinary_account(varz_results):
                 first_failure = first_failure or observations
-                refusals += [replace(access, failure=why) for why in failures.values() if why.reason in _REJECTIONS]
+                refusals += _rejections(access, varz_results)
             elif user.made is None:
-                # the login works, but in an ordinary account
                 ordinary_users.append(user)
         return _SystemAttempt([*first_failure, *refusals], has_succeeded=False, ordinary_users=ordinary_users)
 
@@ -213,3 +220,14 @@ class ServerQuery(Struct, frozen=True):
         if not is_required and isinstance(info, Missing) and info.state is not State.INTERRUPTED:
             info = replace(info, state=State.NOT_ASKED)
         return [ServiceAnswer(info)]
+
+
+def _is_of_ordinary_account(varz_results: list[Evidence[object]]) -> bool:
+    """Tell whether the requests for VARZ show that a user can log in, but is not of the system account."""
+    return any(isinstance(varz, Missing) and varz.reason is Reason.NOT_SYSTEM_ACCOUNT for varz in varz_results)
+
+
+def _rejections(access: UsedAccess, varz_results: list[Evidence[object]]) -> list[UsedAccess]:
+    """Return the access marked as failed, once for each reason why servers rejected it, such as expired credentials."""
+    failure_by_reason = {varz.reason: varz for varz in varz_results if isinstance(varz, Missing)}
+    return [replace(access, failure=why) for why in failure_by_reason.values() if why.reason in _REJECTIONS]

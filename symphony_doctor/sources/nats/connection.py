@@ -196,18 +196,9 @@ def _login_failure(error: BaseException, address: str, credentials: Credentials)
     server_refusal = stated_refusal(str(error), address)
     if server_refusal is not None:
         return server_refusal
-    message = str(error).lower()
-    expires_at = credentials.claims.expires_at if credentials.claims is not None else None
-    has_expired = expires_at is not None and expires_at <= time.time()
-    if has_expired and "auth" in message:
-        return Missing.of(Reason.CREDENTIALS_EXPIRED, address, name=credentials.label)
-    is_rejected = (
-        isinstance(error, nats.errors.AuthorizationError) or "authorization" in message or "authentication" in message
-    )
-    if is_rejected:
-        # a user that the doctor has made is signed by the cluster's own seed, so its rejection concerns the identity
-        reason = Reason.CREDENTIALS_REFUSED if credentials.made is None else Reason.IDENTITY_REFUSED
-        return Missing.of(reason, address, name=credentials.label)
+    rejection = _why_credentials_rejected(error, credentials)
+    if rejection is not None:
+        return Missing.of(rejection, address, name=credentials.label)
     if isinstance(error, ssl.SSLCertVerificationError):
         return Missing.of(Reason.NO_CONNECTION, address, _why_untrusted(error, credentials))
     if isinstance(error, ssl.SSLError):
@@ -215,6 +206,25 @@ def _login_failure(error: BaseException, address: str, credentials: Credentials)
     if isinstance(error, OSError):
         return connection_failure(error, address)
     return Missing.of(Reason.CONNECTION_FAILED, address, type(error).__name__)
+
+
+def _why_credentials_rejected(error: BaseException, credentials: Credentials) -> Reason | None:
+    """Return the reason why a server has rejected some credentials; ``None`` if the error is not such a rejection."""
+    message = str(error).lower()
+    if _have_expired(credentials) and "auth" in message:
+        return Reason.CREDENTIALS_EXPIRED
+    is_rejected = (
+        isinstance(error, nats.errors.AuthorizationError) or "authorization" in message or "authentication" in message
+    )
+    if not is_rejected:
+        return None
+    # a user that the doctor has made is signed by the cluster's own seed, so its rejection concerns the identity
+    return Reason.CREDENTIALS_REFUSED if credentials.made is None else Reason.IDENTITY_REFUSED
+
+
+def _have_expired(credentials: Credentials) -> bool:
+    expires_at = credentials.claims.expires_at if credentials.claims is not None else None
+    return expires_at is not None and expires_at <= time.time()
 
 
 def _why_untrusted(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:
@@ -310,9 +320,7 @@ class Connection:
         options |= self._name_filter(server_id)
         body = msgspec.json.encode(options) if options else b""
         if not self.permits(subject):
-            # every monitoring user may ask for VARZ, so a user who may not is taken for one of an ordinary account
-            is_monitoring_user = self.permits(_PING_VARZ)
-            return Missing.of(Reason.NOT_ALLOWED, endpoint) if is_monitoring_user else self._not_system_account()
+            return self._why_not_permitted(endpoint)
         try:
             reply = await self._request(subject, body, deadline)
             if is_broadcast and _sender(reply) != server_id:
@@ -334,6 +342,15 @@ class Connection:
             detail = f"an error: {envelope.error.description}" if envelope.error else "no data"
             return Missing.of(Reason.UNEXPECTED_RESPONSE, endpoint, detail)
         return Seen(understand(envelope.data), endpoint, read_at=time.time())
+
+    def _why_not_permitted(self, endpoint: str) -> Missing:
+        """Return the reason why this user may not ask for an endpoint.
+
+        Every monitoring user may ask for VARZ. So a user who may not even do that is taken for one of an ordinary
+        account.
+        """
+        is_monitoring_user = self.permits(_PING_VARZ)
+        return Missing.of(Reason.NOT_ALLOWED, endpoint) if is_monitoring_user else self._not_system_account()
 
     async def _request(self, subject: str, body: bytes, deadline: Deadline) -> bytes:
         """Send a request, and return the body of its reply. Raises ``TimeoutError`` at the deadline.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -118,23 +118,10 @@ def _signers_in(node: NodeFiles, symphony_config: bytes) -> Signers:
     configured_tokens = _configured_tokens(node)
     operators = [token for token in configured_tokens if token.kind == "operator"]
     system_account = _identity(node).system_account
-    configured_accounts = [token.subject for token in configured_tokens if token.kind == "account"]
-    accounts = dict.fromkeys(filter(None, (system_account, *configured_accounts)))
-    resolver_files = node.account_files.value if isinstance(node.account_files, Seen) else ()
-    resolver_tokens = [
-        file.token for file in resolver_files if file.account in accounts and isinstance(file.token, Token)
-    ]
-    # a server keeps the JWT in its resolver unless the preloaded one is newer, so the resolver's wins a tie
-    tokens = [*resolver_tokens, *configured_tokens]
-
     system_signer = symphony_signer = None
-    for account in accounts:
-        valid_tokens = [token for token in tokens if token.subject == account and token.signature_valid]
-        if not valid_tokens:
-            continue
-        newest = max(valid_tokens, key=lambda token: token.issued_at or 0)
+    for account, token in _account_jwts_in_effect(node, system_account, configured_tokens).items():
         # find a seed in the file whose public key may sign users under this JWT
-        seed = signer_in(symphony_config, newest, user_signers(newest, operators))
+        seed = signer_in(symphony_config, token, user_signers(token, operators))
         if seed is None:
             continue
         signer = Signer(account, seed, node.symphony_config.where)
@@ -143,6 +130,31 @@ def _signers_in(node: NodeFiles, symphony_config: bytes) -> Signers:
         elif symphony_signer is None:
             symphony_signer = signer
     return Signers(system_signer, symphony_signer)
+
+
+def _account_jwts_in_effect(
+    node: NodeFiles, system_account: str | None, configured_tokens: list[Token]
+) -> dict[str, Token]:
+    """Return the newest valid JWT of the system account and of each account in a node's configuration, in that order.
+
+    The JWTs come from the node's resolver directory and from ``configured_tokens``. A server keeps the JWT in its
+    resolver unless the preloaded one is newer, so the resolver's JWT wins a tie.
+    """
+    configured_accounts = [token.subject for token in configured_tokens if token.kind == "account"]
+    accounts = dict.fromkeys(filter(None, (system_account, *configured_accounts)))
+    tokens = [*_resolver_tokens(node, accounts), *configured_tokens]
+    newest_tokens = {}
+    for account in accounts:
+        valid_tokens = [token for token in tokens if token.subject == account and token.signature_valid]
+        if valid_tokens:
+            newest_tokens[account] = max(valid_tokens, key=lambda token: token.issued_at or 0)
+    return newest_tokens
+
+
+def _resolver_tokens(node: NodeFiles, accounts: Container[str]) -> list[Token]:
+    """Return the JWTs of these accounts that could be read from a node's resolver directory."""
+    files = node.account_files.value if isinstance(node.account_files, Seen) else ()
+    return [file.token for file in files if file.account in accounts and isinstance(file.token, Token)]
 
 
 def _configured_tokens(node: NodeFiles) -> list[Token]:

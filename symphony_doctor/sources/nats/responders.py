@@ -48,14 +48,20 @@ async def read(ask: Ask, largest: Evidence[Connz]) -> Evidence[tuple[Responder, 
     busiest = await ask("busiest", {"sort": "msgs_to", "limit": limit, "auth": True, "subscriptions_detail": True})
     if isinstance(busiest, Missing):
         return busiest
-    responders: list[Responder] = []
-    for client in busiest.value.connections or ():
-        responders += _responders(client)
+
     gap = None
     if client_count > limit:
         detail = f"the subscriptions of the {limit:,} busiest of {client_count:,} clients were read"
         gap = Missing.of(Reason.PARTLY_READ, "CONNZ", detail)
-    return Seen(tuple(dict.fromkeys(responders)), "CONNZ", gap)
+    return Seen(_distinct_responders(busiest.value), "CONNZ", gap)
+
+
+def _distinct_responders(page: Connz) -> tuple[Responder, ...]:
+    """Return the responders of all clients on a page of CONNZ, each once."""
+    responders: list[Responder] = []
+    for client in page.connections or ():
+        responders += _responders(client)
+    return tuple(dict.fromkeys(responders))
 
 
 def _responders(client: ConnzEntry) -> Iterator[Responder]:
@@ -75,7 +81,8 @@ def _responders(client: ConnzEntry) -> Iterator[Responder]:
             continue
         is_queue = bool(subscription.qgroup)
         is_declared = is_queue and (is_service or subscription.subject.startswith(_SYMPHONY_PREFIXES))
-        # the last request may still be in progress
+        # ``msgs`` counts what the subscription has received, and ``in_msgs`` what the client has published. It must
+        # have answered 90 % of the requests, not counting the last one, which may still be in progress.
         publishes_as_many = subscription.msgs > 0 and client.in_msgs >= max(1, 0.9 * (subscription.msgs - 1))
         # a queue subscription is typical of a service, so it counts even if the client also sends requests
         is_responding = publishes_as_many and (is_queue or not has_inbox)

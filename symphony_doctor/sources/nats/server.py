@@ -299,14 +299,25 @@ async def _current_jetstream(
 
     # without a valid cache, read with the configurations, and cache them if the response is complete
     jetstream = await read_jsz(new_pages())
-    # the index is -1 while the server applies changes
-    if index is not None and index > 0 and isinstance(jetstream, Seen) and jetstream.lacking is None:
-        configs = {
-            (stream.account, stream.config.name): (stream.config, stream.api_level)
-            for stream in jetstream.value.streams
-        }
-        reading.session.configs[server_id] = KnownConfigs(index, configs)
+    if (new_cache := _configs_to_cache(jetstream, index)) is not None:
+        reading.session.configs[server_id] = new_cache
     return jetstream
+
+
+def _configs_to_cache(jetstream: Evidence[JetStream], applied_index: int | None) -> KnownConfigs | None:
+    """Return the stream configurations in a server's report, marked with the index of the meta group's log.
+
+    Return ``None`` if the report is incomplete, or if there is no index with which to validate the cache later. The
+    index is -1 while the server applies changes.
+    """
+    if applied_index is None or applied_index <= 0:
+        return None
+    if not isinstance(jetstream, Seen) or jetstream.lacking is not None:
+        return None
+    configs = {
+        (stream.account, stream.config.name): (stream.config, stream.api_level) for stream in jetstream.value.streams
+    }
+    return KnownConfigs(applied_index, configs)
 
 
 async def _applied_index(transport: MonitoringTransport, server_id: str, deadline: Deadline) -> int | None:

@@ -110,6 +110,16 @@ def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
     from urllib.parse import unquote  # noqa: PLC0415 - only where there is a URL
 
     place, _, directory = text.removeprefix(SCHEME).partition("/")
+    host = _parse_host(place, sudo=sudo)
+    path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
+    has_control_character = any(ord(character) < ord(" ") for character in path)
+    if has_control_character:
+        raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT][/DIR]")
+    return host, Path(path)
+
+
+def _parse_host(place: str, *, sudo: bool) -> SshHost:
+    """Parse ``[USER@]HOST[:PORT]``. Raises ``SshUrlError`` for a password, and for an invalid host, user or port."""
     login, _, address = place.rpartition("@")
     user, colon, _ = login.partition(":")
     if colon:
@@ -123,10 +133,7 @@ def parse(text: str, *, sudo: bool = False) -> tuple[SshHost, Path]:
         raise SshUrlError(f"{user!r} is not a valid user name. Expected ssh://[USER@]HOST[:PORT][/DIR]")
     if port is not None and not _is_port(port):
         raise SshUrlError(f"{port!r} is not a valid port. Expected 1 to {_MAX_PORT}")
-    path = posixpath.normpath(f"/{unquote(directory).lstrip('/')}")
-    if any(ord(character) < ord(" ") for character in path):
-        raise SshUrlError(f"{text!r} has no directory. Expected ssh://[USER@]HOST[:PORT][/DIR]")
-    return SshHost(host.strip("[]"), user or None, int(port) if port else None, sudo), Path(path)
+    return SshHost(host.strip("[]"), user or None, int(port) if port else None, sudo)
 
 
 def _is_port(text: str) -> bool:

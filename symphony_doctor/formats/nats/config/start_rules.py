@@ -227,6 +227,12 @@ class _Setup(_Block):
 
 def _check_limits(setup: _Setup) -> Iterator[Problem]:
     """Yield a problem for each pair of limits that contradict each other. A limit that is not set has its default."""
+    yield from _check_payload_fits_pending(setup)
+    yield from _check_lame_duck_times(setup)
+
+
+def _check_payload_fits_pending(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem if max_payload is larger than max_pending. It is reported at the one that the file sets."""
     payload = setup.number(_DEFAULT_MAX_PAYLOAD_BYTES, "max_payload")
     pending = setup.number(_DEFAULT_MAX_PENDING_BYTES, "max_pending")
     size_setting = setup.get("max_payload") or setup.get("max_pending")
@@ -234,6 +240,9 @@ def _check_limits(setup: _Setup) -> Iterator[Problem]:
     if is_payload_too_large and size_setting is not None:
         yield Problem(size_setting.position, f"max_payload ({payload}) is larger than max_pending ({pending})")
 
+
+def _check_lame_duck_times(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem unless the grace period of the lame duck mode is shorter than its duration."""
     grace = setup.seconds(_DEFAULT_GRACE_SECONDS, "lame_duck_grace_period")
     lame_duck = setup.seconds(_DEFAULT_LAME_DUCK_SECONDS, "lame_duck_duration")
     time_setting = setup.get("lame_duck_grace_period") or setup.get("lame_duck_duration")
@@ -310,6 +319,11 @@ def _check_conflicts_with_operator(setup: _Setup) -> Iterator[Problem]:
     trusted = setup.get("trusted", "trusted_keys")
     if trusted is not None:
         yield Problem(trusted.position, "trusted_keys: the server accepts either these or an operator")
+    yield from _check_pinned_account_keys(setup)
+
+
+def _check_pinned_account_keys(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem for each entry of ``resolver_pinned_accounts`` that is not the public key of an account."""
     for account in one_or_many(setup.get("resolver_pinned_accounts")):
         key = scalar(account)
         if isinstance(key, str) and not is_public(key, Kind.ACCOUNT):
@@ -327,13 +341,9 @@ def _check_system_account(
     setting = setup.system_account_setting
     if isinstance(setting, Unknown):
         return
-    configured_account = scalar(setting)
-    operator_accounts = {operator.system_account for operator in operators if operator.system_account}
-    if setting is not None and configured_account:
-        if operator_accounts and configured_account not in operator_accounts:
-            expected = min(operator_accounts)
-            reason = f"system_account: the JWT of the operator contains a different system account, {expected}"
-            yield Problem(setting.position, reason, key="system_account")
+    if setting is not None and scalar(setting):
+        if mismatch := _mismatch_with_operators(setting, operators):
+            yield mismatch
             return
     elif not operators[0].system_account and _resolver_type(resolver) in {"FULL", "CACHE"}:
         reason = "system_account: this resolver needs one, and the operator JWT contains none"
@@ -341,6 +351,16 @@ def _check_system_account(
     if _lacks_preloaded_system_account(setup, resolver):
         place = setting or operator_setting
         yield Problem(place.position, "system_account: its JWT is missing in resolver_preload")
+
+
+def _mismatch_with_operators(setting: Value, operators: Sequence[Jwt]) -> Problem | None:
+    """Return a problem if the operator JWTs name system accounts, and ``setting`` names another one."""
+    operator_accounts = {operator.system_account for operator in operators if operator.system_account}
+    if not operator_accounts or scalar(setting) in operator_accounts:
+        return None
+    expected = min(operator_accounts)
+    reason = f"system_account: the JWT of the operator contains a different system account, {expected}"
+    return Problem(setting.position, reason, key="system_account")
 
 
 def _lacks_preloaded_system_account(setup: _Setup, resolver: Value | None) -> bool:
@@ -375,6 +395,11 @@ def _check_system_account_without_operator(setup: _Setup) -> Iterator[Problem]:
         if is_public(name, Kind.ACCOUNT):
             reason = "operator: it is not set, but system_account is the public key of an operator's account"
         yield Problem(setting.position, reason)
+    yield from _check_system_account_has_no_jetstream(setup, name)
+
+
+def _check_system_account_has_no_jetstream(setup: _Setup, name: str) -> Iterator[Problem]:
+    """Yield a problem if a server with JetStream also enables JetStream for its system account, which is ``name``."""
     account = _get(setup.accounts, name, fold_case=False)
     jetstream = _get(account, "jetstream")
     is_switched_off = scalar(jetstream) in {False, "disabled", "disable"}
@@ -394,26 +419,21 @@ def _check_imports_and_exports(setup: _Setup) -> Iterator[Problem]:
             if _get(export, "stream") is not None and _get(export, "service") is not None:
                 yield Problem(export.position, "exports: expected a stream or a service in each entry, not both")
         for account_import in list_items(account.get("imports")):
-            source = _get(account_import, "stream", "service")
-            source_account = _get(source, "account")
-            name = scalar(source_account)
-            if source_account is not None and isinstance(name, str) and name not in setup.account_names:
-                yield Problem(source_account.position, "imports: accounts has no account of this name")
+            yield from _check_source_of_import(setup, account_import)
+
+
+def _check_source_of_import(setup: _Setup, account_import: Value) -> Iterator[Problem]:
+    """Yield a problem if a stream or a service is imported from an account that the file does not define."""
+    source = _get(account_import, "stream", "service")
+    source_account = _get(source, "account")
+    name = scalar(source_account)
+    if source_account is not None and isinstance(name, str) and name not in setup.account_names:
+        yield Problem(source_account.position, "imports: accounts has no account of this name")
 
 
 def _check_users(setup: _Setup) -> Iterator[Problem]:
     """Yield the problems of client logins: ways to log in that exclude each other, and duplicate or invalid users."""
-    authorization = setup.authorization
-    if authorization.map is not None:
-        position = authorization.map.position
-        has_name = bool(authorization.text(*_USER))
-        has_password = bool(authorization.text("pass", "password"))
-        has_token = bool(authorization.text("token"))
-        has_user_list = isinstance(authorization.get("users"), Array) or bool(setup.users)
-        if (has_name or has_password) and has_token:
-            yield Problem(position, "authorization: the server accepts either a user and password or a token")
-        if has_user_list and (has_name or has_token):
-            yield Problem(position, "authorization: the server accepts either users or a single login")
+    yield from _check_exclusive_logins(setup)
     earlier_names: set[str] = set()
     for user in setup.users:
         if user.name and user.name in earlier_names:
@@ -421,6 +441,22 @@ def _check_users(setup: _Setup) -> Iterator[Problem]:
         earlier_names.add(user.name)
         yield from _check_user(user.value)
     yield from _check_no_auth_user(setup, setup.get("no_auth_user"))
+
+
+def _check_exclusive_logins(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem if the ``authorization`` block mixes a single user, a token and a list of users."""
+    authorization = setup.authorization
+    if authorization.map is None:
+        return
+    position = authorization.map.position
+    has_name = bool(authorization.text(*_USER))
+    has_password = bool(authorization.text("pass", "password"))
+    has_token = bool(authorization.text("token"))
+    has_user_list = isinstance(authorization.get("users"), Array) or bool(setup.users)
+    if (has_name or has_password) and has_token:
+        yield Problem(position, "authorization: the server accepts either a user and password or a token")
+    if has_user_list and (has_name or has_token):
+        yield Problem(position, "authorization: the server accepts either users or a single login")
 
 
 def _check_user(user: Map) -> Iterator[Problem]:
@@ -433,10 +469,15 @@ def _check_user(user: Map) -> Iterator[Problem]:
     if not key_text and not scalar(name):
         yield Problem(user.position, "users: expected a user or an nkey in each entry")
     elif isinstance(key_text, str) and key_text:
-        if not is_public(key_text, Kind.USER):
-            yield Problem(user.position, "users: expected the public nkey of a user (U...)")
-        elif scalar(name) or scalar(user.get("pass", "password")):
-            yield Problem(user.position, "users: an nkey cannot have a user or a password")
+        yield from _check_nkey_user(user, key_text)
+
+
+def _check_nkey_user(user: Map, nkey: str) -> Iterator[Problem]:
+    """Yield a problem if the nkey of a user is not a public user key, or if the user also has a name or a password."""
+    if not is_public(nkey, Kind.USER):
+        yield Problem(user.position, "users: expected the public nkey of a user (U...)")
+    elif scalar(user.get(*_USER)) or scalar(user.get("pass", "password")):
+        yield Problem(user.position, "users: an nkey cannot have a user or a password")
 
 
 def _check_no_auth_user(setup: _Setup, setting: Value | None) -> Iterator[Problem]:
@@ -465,10 +506,20 @@ def _check_gateway(setup: _Setup) -> Iterator[Problem]:
     is_port_unknown = isinstance(gateway.get("port"), Unknown) or isinstance(gateway.get("listen"), Unknown)
     if not gateway.listens and not is_port_unknown:
         yield Problem(position, "gateway: expected a port")
+    yield from _check_remote_gateways(gateway)
+    yield from _check_gateway_has_cluster_name(setup)
+
+
+def _check_remote_gateways(gateway: _Block) -> Iterator[Problem]:
+    """Yield the problems of each entry in ``gateway.gateways`` that could be read in full."""
     for remote in list_items(gateway.get("gateways")):
         if isinstance(remote, Map) and remote.unread is None:
             yield from _check_remote_gateway(remote)
-    name_setting = gateway.get("name")
+
+
+def _check_gateway_has_cluster_name(setup: _Setup) -> Iterator[Problem]:
+    """Yield a problem if gateway.name and cluster.name are both set, and differ."""
+    name_setting = setup.gateway.get("name")
     gateway_name = _text(name_setting)
     cluster_name = setup.cluster.text("name")
     do_names_differ = gateway_name and cluster_name and gateway_name != cluster_name
@@ -497,7 +548,14 @@ def _check_cluster(setup: _Setup) -> Iterator[Problem]:
         responses = permissions.get("allow_responses", "publish_allow_responses")
         if scalar(responses) is True or isinstance(responses, Map):
             yield Problem(permissions.position, "cluster.permissions: responses cannot be allowed here")
-    # each of these accounts gets a route of its own, and a negative pool_size turns such routes off
+    yield from _check_accounts_with_own_route(cluster)
+
+
+def _check_accounts_with_own_route(cluster: _Block) -> Iterator[Problem]:
+    """Yield a problem if ``cluster.accounts`` lists an account twice, or is set together with a negative pool_size.
+
+    Each of these accounts gets a route connection of its own, and a negative pool_size turns such connections off.
+    """
     accounts = cluster.get("accounts")
     if accounts is None:
         return
@@ -524,20 +582,25 @@ def _check_single_login(authorization: _Block, block: str) -> Iterator[Problem]:
 
 def _check_compression(setup: _Setup) -> Iterator[Problem]:
     """Yield a problem for each unknown compression mode of routes and leaf nodes, and for invalid thresholds."""
-    blocks = [("cluster", setup.cluster), ("leafnodes", setup.leafnodes)]
-    blocks += [("remotes", _Block(remote)) for remote in list_items(setup.leafnodes.get("remotes"))]
-    for name, block in blocks:
-        # the setting is either the mode itself, or a map with the mode and thresholds
-        compression = block.get("compression")
-        setting = compression.get("mode") if isinstance(compression, Map) else compression
-        mode = _text(setting).lower()
-        if setting is None or not mode:
-            continue
-        if mode not in _COMPRESSION_MODES:
-            reason = f"{name}.compression: expected on, off, accept, s2_auto, s2_fast or the like"
-            yield Problem(setting.position, reason)
-        elif isinstance(compression, Map) and mode in {"auto", "s2_auto"}:
-            yield from _check_thresholds(compression, name)
+    yield from _check_compression_of_block(setup.cluster, "cluster")
+    yield from _check_compression_of_block(setup.leafnodes, "leafnodes")
+    for remote in list_items(setup.leafnodes.get("remotes")):
+        yield from _check_compression_of_block(_Block(remote), "remotes")
+
+
+def _check_compression_of_block(block: _Block, block_name: str) -> Iterator[Problem]:
+    """Yield a problem if the ``compression`` of a block has an unknown mode, or the mode auto with bad thresholds."""
+    # the setting is either the mode itself, or a map with the mode and thresholds
+    compression = block.get("compression")
+    setting = compression.get("mode") if isinstance(compression, Map) else compression
+    mode = _text(setting).lower()
+    if setting is None or not mode:
+        return
+    if mode not in _COMPRESSION_MODES:
+        reason = f"{block_name}.compression: expected on, off, accept, s2_auto, s2_fast or the like"
+        yield Problem(setting.position, reason)
+    elif isinstance(compression, Map) and mode in {"auto", "s2_auto"}:
+        yield from _check_thresholds(compression, block_name)
 
 
 def _check_thresholds(compression: Map, name: str) -> Iterator[Problem]:
@@ -572,22 +635,30 @@ def _check_clustered_jetstream(setup: _Setup) -> Iterator[Problem]:
     yield from _check_routes(setup)
     if not setup.cluster.listens or setup.cluster.map is None:
         return  # the server is not in a cluster
-    position = setup.cluster.map.position
+    yield from _check_server_and_cluster_names(setup, setup.cluster.map)
+    yield from _check_cluster_options_of_jetstream(setup.block("jetstream"), setup.cluster.map)
+
+
+def _check_server_and_cluster_names(setup: _Setup, cluster: Map) -> Iterator[Problem]:
+    """Yield a problem if the server or its cluster has no name. JetStream needs both to run in a cluster."""
     if setup.lacks("server_name"):
-        yield Problem(position, "server_name: a cluster with JetStream needs it", key="server_name")
-    # the gateway's name serves as that of the cluster
+        yield Problem(cluster.position, "server_name: a cluster with JetStream needs it", key="server_name")
+    # without cluster.name, the server uses the name of the gateway
     lacks_cluster_name = setup.cluster.lacks("name") and setup.gateway.lacks("name")
-    # a part of the block that could not be read may have the name
-    if lacks_cluster_name and setup.cluster.map.unread is None:
-        yield Problem(position, "cluster.name: a cluster with JetStream needs it", key="cluster.name")
-    jetstream = setup.block("jetstream")
+    # a part of the block that could not be read may contain the name
+    if lacks_cluster_name and cluster.unread is None:
+        yield Problem(cluster.position, "cluster.name: a cluster with JetStream needs it", key="cluster.name")
+
+
+def _check_cluster_options_of_jetstream(jetstream: _Block, cluster: Map) -> Iterator[Problem]:
+    """Yield a problem for an unknown extension_hint, and for a negative max_outstanding_catchup."""
     hint = jetstream.get("extension_hint")
     hint_text = str(scalar(hint) or "").lower()
     if hint is not None and hint_text not in {"", "no_extend", "will_extend"}:
         yield Problem(hint.position, "jetstream.extension_hint: expected no_extend or will_extend")
     catchup_bytes = jetstream.number(0, "max_outstanding_catchup")  # 0 if not set, None if unknown
     if catchup_bytes is not None and catchup_bytes < 0:
-        yield Problem(position, "jetstream.max_outstanding_catchup: must not be negative")
+        yield Problem(cluster.position, "jetstream.max_outstanding_catchup: must not be negative")
 
 
 def _check_routes(setup: _Setup) -> Iterator[Problem]:
@@ -637,11 +708,21 @@ def _check_websocket(setup: _Setup) -> Iterator[Problem]:
     yield from _check_origins(websocket)
     yield from _check_no_auth_user(setup, websocket.get("no_auth_user"))
     yield from _check_login_beside_users(setup, websocket, "websocket")
+    yield from _check_jwt_cookie(setup, websocket)
+    yield from _check_websocket_headers(websocket)
+
+
+def _check_jwt_cookie(setup: _Setup, websocket: _Block) -> Iterator[Problem]:
+    """Yield a problem if ``jwt_cookie`` is set, although there is neither an operator nor a key to verify JWTs with."""
     cookie = websocket.get("jwt_cookie")
     # an empty tuple means that there is certainly no operator; ``None`` would mean unknown
     cannot_verify_jwts = setup.operators == () and setup.lacks("trusted", "trusted_keys")
     if cookie is not None and scalar(cookie) and cannot_verify_jwts:
         yield Problem(cookie.position, "websocket.jwt_cookie: it needs an operator")
+
+
+def _check_websocket_headers(websocket: _Block) -> Iterator[Problem]:
+    """Yield a problem for each HTTP header in ``websocket.headers`` that the server sets itself."""
     for header in map_entries(websocket.get("headers")):
         name = header.key.lower()
         if name in _RESERVED_HEADERS or name.startswith("sec-websocket-"):
@@ -684,12 +765,16 @@ def _check_mqtt(setup: _Setup) -> Iterator[Problem]:
         yield Problem(position, "mqtt: the server needs a server_name")
     yield from _check_no_auth_user(setup, mqtt.get("no_auth_user"))
     yield from _check_login_beside_users(setup, mqtt, "mqtt")
-    # the JetStream of another server will do
-    may_reach_jetstream = setup.has_jetstream or is_clustered or setup.leafnodes.is_set
-    is_unknown = setup.cluster.is_unknown or setup.gateway.is_unknown or isinstance(setup.get("jetstream"), Unknown)
-    if not may_reach_jetstream and not is_unknown:
+    if not _may_reach_jetstream(setup):
         yield Problem(position, "mqtt: the server needs JetStream")
     yield from _check_mqtt_limits(mqtt)
+
+
+def _may_reach_jetstream(setup: _Setup) -> bool:
+    """Tell whether a server may have JetStream, or may be connected to another server whose JetStream it can use."""
+    has_other_servers = setup.cluster.listens or setup.gateway.listens or setup.leafnodes.is_set
+    is_unknown = setup.cluster.is_unknown or setup.gateway.is_unknown or isinstance(setup.get("jetstream"), Unknown)
+    return setup.has_jetstream or has_other_servers or is_unknown
 
 
 def _check_mqtt_limits(mqtt: _Block) -> Iterator[Problem]:
@@ -714,11 +799,8 @@ def _check_leafnodes(setup: _Setup) -> Iterator[Problem]:
     if leafnodes.map is None or not setup.is_fully_read:
         return
     authorization = leafnodes.block("authorization")
-    user_list = authorization.get("users")
-    users = list_items(user_list)
-    has_single_login = authorization.text(*_USER) or authorization.text("nkey")
-    if user_list is not None and users and has_single_login:
-        yield Problem(user_list.position, "leafnodes.authorization: the server accepts either users or a single login")
+    users = list_items(authorization.get("users"))
+    yield from _check_exclusive_leafnode_logins(authorization)
     remotes = [remote for remote in list_items(leafnodes.get("remotes")) if isinstance(remote, Map)]
     yield from _check_mixed_urls(remotes)
     are_accounts_known = setup.operators is not None and not isinstance(setup.accounts, Unknown)
@@ -728,6 +810,14 @@ def _check_leafnodes(setup: _Setup) -> Iterator[Problem]:
     elif are_accounts_known:
         # each of these blocks can name an account
         yield from _check_local_accounts(setup, (authorization.map, *users, *remotes))
+
+
+def _check_exclusive_leafnode_logins(authorization: _Block) -> Iterator[Problem]:
+    """Yield a problem if ``leafnodes.authorization`` has both a list of users and a single user or nkey."""
+    user_list = authorization.get("users")
+    has_single_login = authorization.text(*_USER) or authorization.text("nkey")
+    if user_list is not None and list_items(user_list) and has_single_login:
+        yield Problem(user_list.position, "leafnodes.authorization: the server accepts either users or a single login")
 
 
 def _check_leafnode_login_with_operator(leafnodes: _Block) -> Iterator[Problem]:
