@@ -142,15 +142,17 @@ class Prediction(WholeCopies):
             return self._removal_forecast(names)
         if operation not in {Operation.START, Operation.RESTART}:
             return Forecast((), ())
-        forecast = self._start_forecast(names)
-        if operation is Operation.RESTART or self._has_meta_leader:
-            return forecast
-        return Forecast(
-            (*forecast.losses, *self._empty_majority_losses(names)), (*forecast.unknown, *self._unknown_majority(names))
-        )
+        losses, unknown = self._dangers_of_own_starts(names)
+        if operation is Operation.START and not self._has_meta_leader:
+            losses.extend(self._empty_majority_losses(names))
+            unknown.extend(self._unknown_majority(names))
+        return Forecast(tuple(losses), tuple(unknown))
 
-    def _start_forecast(self, names: tuple[str, ...]) -> Forecast:
-        """Return what each of the named nodes loses at its next start, because of its own files and settings."""
+    def _dangers_of_own_starts(self, names: tuple[str, ...]) -> tuple[list[Loss], list[tuple[str, Missing]]]:
+        """Return what the named nodes lose at their next start because of their own files and settings.
+
+        The second list has each node that may lose more, with the evidence that is missing to rule that out.
+        """
         losses: list[Loss] = []
         unknown: list[tuple[str, Missing]] = []
         for name in names:
@@ -160,7 +162,7 @@ class Prediction(WholeCopies):
                 unknown.append((name, second_copies))
             elif second_copies:
                 losses.append(Loss(name, Danger.SECOND_COPY, second_copies))
-        return Forecast(tuple(losses), tuple(unknown))
+        return losses, unknown
 
     def _empty_majority_losses(self, starting: Iterable[str]) -> Iterator[Loss]:
         """Yield the loss of all streams for each starting node that belongs to a majority with empty stores."""
