@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from itertools import chain
 
 from msgspec.structs import replace
@@ -55,28 +56,48 @@ def account_no_jetstream(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     claims_by_node = yield from require(cluster, lambda node: node.account_claims)
     system_accounts = yield from require(cluster, lambda node: node.system_account)
-    # without its key, the system account could not be exempted below, although it must not have JetStream
     if not system_accounts:
-        return  # the system account, which must not have JetStream, would be reported
+        return  # the system account must not have JetStream, and without its key it would be reported by mistake
     yield from _system_account_with_jetstream(cluster)
 
-    system_keys = {seen.value for seen in system_accounts.values()} | set(map(former_system_account, cluster.nodes))
-    # the resolvers keep the JWT of a former system account, which had the same name
-    system_names = {account.name for account in cluster.accounts if account.key in system_keys and account.name}
-    keys_by_node: dict[str, set[str]] = {}
-    for node, claims in claims_by_node.items():
-        keys_by_node[node] = {account.key for account in claims.value}
     wanted_replicas = replicas_wanted(cluster.size)
-    for account in cluster.accounts:
-        if account.key in system_keys or account.name in system_names:
-            continue
-        # a tier has the limits for streams with its number of replicas. Tier 0 is for all streams
-        tiers = {tier.replicas for tier in account.token.tiers}
-        lacks_tier = bool(tiers) and tiers.isdisjoint({0, wanted_replicas})
-        if lacks_tier or account.token.grants_jetstream is False:
+    keys_by_node = {node: _account_keys(claims.value) for node, claims in claims_by_node.items()}
+    for account in _ordinary_accounts(cluster, system_accounts):
+        missing_tier = _missing_tier(account, wanted_replicas)
+        if missing_tier is not None:
             nodes = sorted(node for node, keys in keys_by_node.items() if account.key in keys)
-            missing_tier = wanted_replicas if lacks_tier else 0
             yield _no_jetstream_finding(cluster, account, nodes, missing_tier)
+
+
+def _account_keys(accounts: Iterable[Account]) -> set[str]:
+    return {account.key for account in accounts}
+
+
+def _ordinary_accounts(cluster: Cluster, system_accounts: Mapping[str, Seen[str]]) -> list[Account]:
+    """Return all accounts except the system accounts, present and former. ``system_accounts`` has each node's key.
+
+    The resolvers keep the JWT of a former system account. It is recognised by its key, or by having the same name as
+    a system account.
+    """
+    system_keys = {seen.value for seen in system_accounts.values()} | set(map(former_system_account, cluster.nodes))
+    system_names = {account.name for account in cluster.accounts if account.key in system_keys and account.name}
+    return [
+        account for account in cluster.accounts if account.key not in system_keys and account.name not in system_names
+    ]
+
+
+def _missing_tier(account: Account, wanted_replicas: int) -> int | None:
+    """Return the tier of JetStream limits that an account needs but lacks, or ``None`` if it lacks none.
+
+    A tier has the limits for streams with one number of replicas: tier 3 is for streams with 3 replicas. Tier 0 is for
+    all streams, so 0 is returned for an account that has no JetStream at all.
+    """
+    tiers = {tier.replicas for tier in account.token.tiers}
+    if tiers and tiers.isdisjoint({0, wanted_replicas}):
+        return wanted_replicas
+    if account.token.grants_jetstream is False:
+        return 0
+    return None
 
 
 def _no_jetstream_finding(cluster: Cluster, account: Account, nodes: list[str], missing_tier: int) -> Finding:
@@ -119,7 +140,7 @@ def _system_account_with_jetstream(cluster: Cluster) -> Iterator[Finding]:
 
     system_account = next(iter(accounts_by_node.values()))
     remedy = reissue(system_account.key, "no JetStream limits")
-    # a push does not reach a node that is down
+    # a pushed JWT does not reach a node that is down, so the operator must copy the file there
     down_nodes = [node.name for node in cluster.nodes if node.is_down and node.name in accounts_by_node]
     if down_nodes:
         copy_jwt = f"Copy it into the resolver directory of {listing(down_nodes)}"
@@ -143,10 +164,7 @@ def _grant_jetstream(cluster: Cluster, account: Account, tier: int) -> Remedy:
 
     It has commands for nsc only if symphony.config was read, and shows that Symphony does not have the operator's key.
     """
-    configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
-    seeds = chain.from_iterable(config.seeds for config in configs)
-    has_operator_key = any(seed.kind == "operator" for seed in seeds)
-    if not configs or has_operator_key:
+    if _may_have_operator_key(cluster):
         change = f"JetStream limits for R{tier}" if tier else "JetStream limits"
         return reissue(account.key, change)
     name = account.name or account.key
@@ -160,3 +178,10 @@ def _grant_jetstream(cluster: Cluster, account: Account, tier: int) -> Remedy:
             Run(("nsc", "push", *option("--account", name))),
         ),
     )
+
+
+def _may_have_operator_key(cluster: Cluster) -> bool:
+    """Tell whether Symphony may have the operator's key: a symphony.config has its seed, or none was read."""
+    configs = [node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)]
+    seeds = chain.from_iterable(config.seeds for config in configs)
+    return not configs or any(seed.kind == "operator" for seed in seeds)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import NamedTuple
 
 from symphony_doctor.api import (
@@ -109,25 +109,42 @@ def _exporter_or_importer_findings(
     The exporter is at fault if it lacks an export that mirrors need, or that several accounts import. Otherwise the
     importer is. ``tokens`` has the JWT of each account. A share is one imported subject; its account is the exporter.
     """
-    # at first only the exporters that lack an export for mirrors, each with the accounts of these mirrors
-    importers_by_exporter = _mirrors_without_export(tokens, mirroring_accounts)
+    failing_mirrors = _mirrors_without_export(tokens, mirroring_accounts)
     broken_imports = list(_broken_imports(cluster, tokens))
+    removed_exports = _removed_exports(broken_imports, exporters_of_failing_mirrors=failing_mirrors.keys())
+    exporters_at_fault = failing_mirrors.keys() | {share.account for share in removed_exports}
+    for exporter, nodes_with_jwt in account_holders(cluster, sorted(exporters_at_fault)).items():
+        shares = [share for share in removed_exports if share.account == exporter]
+        importers = set(failing_mirrors.get(exporter, ()))
+        importers.update(*(removed_exports[share] for share in shares))
+        yield _missing_exports_finding(cluster, exporter, nodes_with_jwt, sorted(importers), shares)
+
+    other_imports = [broken for broken in broken_imports if broken.share not in removed_exports]
+    yield from _importer_findings(cluster, other_imports, already_reported=exporters_at_fault)
+
+
+def _removed_exports(
+    broken_imports: list[_BrokenImport], exporters_of_failing_mirrors: Container[str]
+) -> dict[Share, list[str]]:
+    """Return the imported subjects whose export seems to have been removed, each with the accounts that import it.
+
+    If only one account imports a subject that is not exported, the import may be the mistake. The exporter is blamed
+    if several accounts import the subject, or if the exporter also lacks an export that mirrors need.
+    """
     unexported = by_key((broken.share, broken.importer) for broken in broken_imports if broken.refusal is _NO_EXPORT)
-    removed_exports = {
+    return {
         share: importers
         for share, importers in unexported.items()
-        if len(importers) > 1 or share.account in importers_by_exporter
+        if len(importers) > 1 or share.account in exporters_of_failing_mirrors
     }
-    for share, importers in removed_exports.items():
-        importers_by_exporter.setdefault(share.account, set()).update(importers)
-    for exporter, nodes_with_jwt in account_holders(cluster, sorted(importers_by_exporter)).items():
-        shares = [share for share in removed_exports if share.account == exporter]
-        importers_of_exporter = sorted(importers_by_exporter[exporter])
-        yield _missing_exports_finding(cluster, exporter, nodes_with_jwt, importers_of_exporter, shares)
 
-    # each account without a finding so far gets one on the first of its remaining broken imports
-    by_importer = by_key((broken.importer, broken) for broken in broken_imports if broken.share not in removed_exports)
-    unreported_importers = sorted(by_importer.keys() - importers_by_exporter.keys())
+
+def _importer_findings(
+    cluster: Cluster, broken_imports: list[_BrokenImport], already_reported: set[str]
+) -> Iterator[Finding]:
+    """Yield a finding on the first broken import of each account, unless that account has a finding already."""
+    by_importer = by_key((broken.importer, broken) for broken in broken_imports)
+    unreported_importers = sorted(by_importer.keys() - already_reported)
     for importer, nodes_with_jwt in account_holders(cluster, unreported_importers).items():
         first_broken = by_importer[importer][0]
         yield _broken_import_finding(cluster, first_broken, nodes_with_jwt)
@@ -156,17 +173,21 @@ def _flow_control_findings(cluster: Cluster, tokens: dict[str, Token]) -> Iterat
     for stream in stalled_streams:
         # a link joins a mirror, or a stream with sources, to one stream that it copies from: its origin
         for link in links.of(stream):
-            importer = link.stream.account
-            exporter = link.origin.account
-            if importer == exporter or importer not in tokens:
-                continue
-            # shares are the imports and exports in a JWT. An import names the exporter as its account
-            shares = tokens[importer].shares
-            if shares is None:
-                continue  # its imports are unknown
-            has_import = any(share.account == exporter and overlap(share.subject, _FLOW_CONTROL) for share in shares)
-            if not has_import:
-                yield _flow_control_finding(cluster, link.stream, exporter)
+            if _lacks_flow_control_import(tokens, importer=link.stream.account, exporter=link.origin.account):
+                yield _flow_control_finding(cluster, link.stream, link.origin.account)
+
+
+def _lacks_flow_control_import(tokens: dict[str, Token], importer: str, exporter: str) -> bool:
+    """Tell whether an account is known not to import the flow control subjects of another account."""
+    if importer == exporter:
+        return False  # no import is needed within one account
+    if importer not in tokens:
+        return False  # its JWT is unknown
+    # shares are the imports and exports in a JWT. An import names the exporter as its account
+    shares = tokens[importer].shares
+    if shares is None:
+        return False  # its imports are unknown
+    return not any(share.account == exporter and overlap(share.subject, _FLOW_CONTROL) for share in shares)
 
 
 def _has_stalled_on_flow_control(stream: Stream) -> bool:
@@ -197,24 +218,39 @@ def _broken_imports(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[_Bro
     ACCOUNT stands for the importer's own key in a subject, so that the same import of several accounts is equal.
     """
     reports = _reported_imports(cluster)
+    for importer, share in _imports_of_trusted_accounts(cluster, tokens):
+        exporter = share.account
+        lacking_nodes = _nodes_without_import(importer, share, reports.get(importer, ()))
+        refusal = None
+        if exporter in tokens:
+            refusal = _refusal_by_exports(importer, share, tokens[exporter], cluster.observed_at)
+        were_servers_asked = importer in reports
+        is_broken = bool(lacking_nodes) if were_servers_asked else refusal is not None
+        if is_broken:
+            comparable = Share(share.type, share.subject.replace(OWN_NAME, "ACCOUNT"), exporter)
+            yield _BrokenImport(importer, comparable, refusal, lacking_nodes)
+
+
+def _imports_of_trusted_accounts(cluster: Cluster, tokens: dict[str, Token]) -> Iterator[tuple[str, Share]]:
+    """Yield each import in the account JWTs, as a pair of the importer's key and the import.
+
+    A resolver also stores JWTs whose issuer is not trusted. No server loads those, so their imports are left out.
+    """
     untrusted = untrusted_issuers(cluster, {token.issuer for token in tokens.values()})
     for importer, token in tokens.items():
         if token.issuer in untrusted:
-            continue  # a resolver also stores JWTs that no server loads, and their imports never take effect
-        # shares are the imports and exports in a JWT. In their subjects, OWN_NAME stands for the account's own key
+            continue
+        # shares are the imports and exports in a JWT. Only an import names an account: its exporter
         for share in token.shares or ():
-            exporter = share.account
-            if not exporter:
-                continue  # an export
-            as_reported = Share(share.type, share.subject.replace(OWN_NAME, importer), exporter)
-            lacking_nodes = [node for node, in_effect in reports.get(importer, ()) if as_reported not in in_effect]
-            refusal = None
-            if exporter in tokens:
-                refusal = _refusal_by_exports(importer, share, tokens[exporter], cluster.observed_at)
-            is_broken = lacking_nodes if importer in reports else refusal
-            if is_broken:
-                comparable = Share(share.type, share.subject.replace(OWN_NAME, "ACCOUNT"), exporter)
-                yield _BrokenImport(importer, comparable, refusal, lacking_nodes)
+            if share.account:
+                yield importer, share
+
+
+def _nodes_without_import(importer: str, share: Share, reports: Sequence[tuple[str, set[Share]]]) -> list[str]:
+    """Return the nodes that do not have the import ``share`` in effect. ``reports`` has each node with its imports."""
+    # a server reports the importer's key where the parsed JWT has the placeholder OWN_NAME
+    as_reported = Share(share.type, share.subject.replace(OWN_NAME, importer), share.account)
+    return [node for node, in_effect in reports if as_reported not in in_effect]
 
 
 def _reported_imports(cluster: Cluster) -> dict[str, list[tuple[str, set[Share]]]]:
@@ -234,11 +270,11 @@ def _refusal_by_exports(importer: str, share: Share, exporter: Token, now: float
     """
     # `share` is the import. In its subject, OWN_NAME stands for the importer's key
     subject = share.subject.replace(OWN_NAME, importer)
-    # the exports are unknown, or the server adds some of its own, as it does to the system account
-    if exporter.shares is None or subject.startswith("$SYS."):
-        return None
-    # a share without an account is an export
-    covering = [export for export in exporter.shares if not export.account and covers(export.subject, subject)]
+    if exporter.shares is None:
+        return None  # the exports are unknown
+    if subject.startswith("$SYS."):
+        return None  # the server adds exports to the system account that are not in its JWT
+    covering = _exports_covering(subject, exporter.shares)
     if not covering:
         return _NO_EXPORT
     matching = [export for export in covering if export.type == share.type]
@@ -248,6 +284,11 @@ def _refusal_by_exports(importer: str, share: Share, exporter: Token, now: float
         return None  # a public export admits every account
     token_flaw = _activation_flaw(importer, share, exporter, matching, now)
     return _Refusal(token_flaw, _NEW_ACTIVATION) if token_flaw else None
+
+
+def _exports_covering(subject: str, shares: Sequence[Share]) -> list[Share]:
+    """Return the exports among the shares of a JWT that cover ``subject``. A share without an account is an export."""
+    return [share for share in shares if not share.account and covers(share.subject, subject)]
 
 
 def _activation_flaw(importer: str, share: Share, exporter: Token, exports: list[Share], now: float) -> str:

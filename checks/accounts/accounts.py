@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Generator
 from datetime import UTC, datetime
 from functools import cache
 from itertools import chain
@@ -105,31 +105,22 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
 
     Verify: `nats req --replies 0 --raw '$SYS.REQ.CLAIMS.LIST' ''` shows the account for every server.
     """
-    accounts_by_node = yield from require(cluster, lambda node: node.accounts)
-    resolvers = {node: _Resolver(seen.value, seen.where) for node, seen in accounts_by_node.items()}
-    for node in cluster.nodes:
-        # a node without a resolver directory has no accounts. One without nats.config is new, and needs none yet
-        if is_absent(node.accounts) and not is_absent(node.nats_config):
-            resolvers[node.name] = _Resolver(frozenset(), node.accounts.where)
+    resolvers = yield from _read_resolvers(cluster)
     yield from _never_pushed_findings(cluster, resolvers)
 
-    expected = set(chain.from_iterable(resolver.accounts for resolver in resolvers.values()))
-    if _unread_running_nodes(cluster):
-        # such a node may have the JWT of an account with streams. If all nodes were read, AC005 reports that account
-        expected.update(stream.account for stream in cluster.streams if stream.assigned or stream.by_leader)
+    expected = _expected_accounts(cluster, resolvers)
     if all(len(resolver.accounts) == len(expected) for resolver in resolvers.values()):
         return  # every node has every account
 
     valid_files = _newest_valid_files(cluster)
-    issued_at = {account.key: account.token.issued_at or 0 for account in cluster.accounts}
+    new_accounts = _recently_issued_accounts(cluster, spreading_seconds)
     for account in sorted(expected - _accounts_not_to_push(cluster, resolvers, valid_files)):
-        lacking = tuple(sorted(node for node, resolver in resolvers.items() if account not in resolver.accounts))
+        lacking = _nodes_without_account(account, resolvers)
         # a server ignores files whose name is not the key of an account
         if not lacking or not is_account_key(account):
             continue
         detail = _describe_effect(cluster, account, lacking)
-        is_new = account in issued_at and cluster.observed_at - issued_at[account] < spreading_seconds
-        if is_new:
+        if account in new_accounts:
             detail += f" The JWT is new and may still propagate. Check again in {duration(spreading_seconds)}."
         yield node_finding(
             title=f"The JWT of account {account_words(cluster, account)} is missing on {listing(lacking)}",
@@ -139,6 +130,46 @@ def account_jwt_missing(cluster: Cluster, *, spreading_seconds: int = 120) -> It
             evidence=_presence_evidence(account, resolvers),
             remedies=_missing_jwt_remedies(cluster, account, lacking, resolvers, valid_files.get(account)),
         )
+
+
+def _read_resolvers(cluster: Cluster) -> Generator[Gap, None, dict[str, _Resolver]]:
+    """Return the accounts in the resolver of each node, and yield a gap for each node where they are unknown.
+
+    A node without a resolver directory counts as a resolver with no accounts. If it has no nats.config either, it is
+    a new node that needs no accounts yet, and is left out.
+    """
+    accounts_by_node = yield from require(cluster, lambda node: node.accounts)
+    resolvers = {node: _Resolver(seen.value, seen.where) for node, seen in accounts_by_node.items()}
+    for node in cluster.nodes:
+        if is_absent(node.accounts) and not is_absent(node.nats_config):
+            resolvers[node.name] = _Resolver(frozenset(), node.accounts.where)
+    return resolvers
+
+
+def _accounts_in_any(resolvers: Mapping[str, _Resolver]) -> set[str]:
+    return set(chain.from_iterable(resolver.accounts for resolver in resolvers.values()))
+
+
+def _nodes_without_account(account: str, resolvers: Mapping[str, _Resolver]) -> tuple[str, ...]:
+    return tuple(sorted(node for node, resolver in resolvers.items() if account not in resolver.accounts))
+
+
+def _expected_accounts(cluster: Cluster, resolvers: Mapping[str, _Resolver]) -> set[str]:
+    """Return the accounts that every resolver should have: those that any resolver has, or may have.
+
+    A running node that was not read may have the JWT of any account that owns a stream. If all nodes were read and
+    none has that JWT, another check (AC005) reports the account.
+    """
+    expected = _accounts_in_any(resolvers)
+    if _unread_running_nodes(cluster):
+        expected.update(stream.account for stream in cluster.streams if stream.assigned or stream.by_leader)
+    return expected
+
+
+def _recently_issued_accounts(cluster: Cluster, seconds: int) -> set[str]:
+    """Return the keys of the accounts whose JWT was issued less than ``seconds`` before the observation."""
+    issued_at = {account.key: account.token.issued_at or 0 for account in cluster.accounts}
+    return {key for key, time in issued_at.items() if cluster.observed_at - time < seconds}
 
 
 def _unread_running_nodes(cluster: Cluster) -> list[str]:
@@ -160,14 +191,18 @@ def _accounts_not_to_push(
         account.key for account in cluster.accounts if account.token.expires_at and account.token.expires_at <= now
     }
 
-    # a push would undo a deletion (AC012)
+    return refused | expired | _deleted_accounts(cluster, resolvers)
+
+
+def _deleted_accounts(cluster: Cluster, resolvers: Mapping[str, _Resolver]) -> set[str]:
+    """Return the accounts that were deleted, on all nodes or only on some. A push would undo the deletion."""
     deleted_somewhere: set[str] = set()
     for node in cluster.nodes:
         if isinstance(node.store, Seen):
             deleted_somewhere.update(token.subject for token in node.store.value.deleted_accounts)
     deleted_everywhere = deleted_somewhere.difference(*(resolver.accounts for resolver in resolvers.values()))
     deleted_partly = {deletion.token.subject for deletion in partial_deletions(cluster)}
-    return refused | expired | deleted_everywhere | deleted_partly
+    return deleted_everywhere | deleted_partly
 
 
 def _presence_evidence(account: str, resolvers: Mapping[str, _Resolver]) -> Iterator[EvidenceEntry]:
@@ -236,19 +271,12 @@ def _never_pushed_findings(cluster: Cluster, resolvers: Mapping[str, _Resolver])
     That happens because nsc preloads only the system account. The resolvers of all nodes must have been read.
     """
     # an account counts as missing only if every resolver was read, and at least one of them has any account
-    has_any_account = any(resolver.accounts for resolver in resolvers.values())
-    if not has_any_account or len(resolvers) < len(cluster.nodes):
+    in_resolvers = _accounts_in_any(resolvers)
+    if not in_resolvers or len(resolvers) < len(cluster.nodes):
         return
-    present = set(chain.from_iterable(resolver.accounts for resolver in resolvers.values()))
-    configured: dict[str, Token] = {}
-    for node in cluster.nodes:
-        if isinstance(node.preload, Missing) and not node.preload.is_absence:
-            continue  # its resolver_preload was not read, and may have its accounts
-        present.update(entry.account for entry in items_of(node.preload))
-        configured.update((token.subject, token) for token in _accounts_in_symphony_config(node))
-
-    for key in sorted(configured.keys() - present):
-        name = configured[key].name or key
+    not_preloaded = _configured_but_not_preloaded(cluster)
+    for key in sorted(not_preloaded.keys() - in_resolvers):
+        name = not_preloaded[key].name or key
         yield node_finding(
             title=f"The JWT of account {name} in symphony.config is missing on all nodes",
             detail="Symphony may be unable to log in to NATS and to create its buckets.",
@@ -264,6 +292,18 @@ def _never_pushed_findings(cluster: Cluster, resolvers: Mapping[str, _Resolver])
                 is_choice=True,
             ),
         )
+
+
+def _configured_but_not_preloaded(cluster: Cluster) -> dict[str, Token]:
+    """Return the account JWTs in symphony.config, by key, that no nats.config has in its resolver_preload."""
+    preloaded: set[str] = set()
+    configured: dict[str, Token] = {}
+    for node in cluster.nodes:
+        if isinstance(node.preload, Missing) and not node.preload.is_absence:
+            continue  # its resolver_preload was not read, and may contain the accounts of its symphony.config
+        preloaded.update(entry.account for entry in items_of(node.preload))
+        configured.update((token.subject, token) for token in _accounts_in_symphony_config(node))
+    return {key: token for key, token in configured.items() if key not in preloaded}
 
 
 def _accounts_in_symphony_config(node: Node) -> Iterator[Token]:
@@ -324,17 +364,24 @@ def account_jwt_differs(cluster: Cluster) -> Iterator[Finding | Gap]:
         # equal files share one token object, so this settles nearly all accounts quickly
         if len({id(stored.file.token) for stored in files_by_node.values()}) == 1:
             continue
-        # nodes of different operators have nothing to compare: each has what its own operator signed
-        tokens_by_operator: dict[frozenset[str], dict[str, Token]] = {}
-        for node, stored in files_by_node.items():
-            token = stored.file.token
-            if isinstance(token, Token) and account_flaw(token, account, stored.operator) is None:
-                operator_keys = frozenset(stored.operator.keys if stored.operator else ())
-                tokens_by_operator.setdefault(operator_keys, {})[node] = token
-        for tokens_by_node in tokens_by_operator.values():
+        for tokens_by_node in _valid_tokens_per_operator(account, files_by_node):
             digests = {token.digest for token in tokens_by_node.values()}
             if len(digests) > 1:
                 yield _differing_jwt_finding(cluster, account, tokens_by_node)
+
+
+def _valid_tokens_per_operator(account: str, files_by_node: dict[str, _ResolverFile]) -> list[dict[str, Token]]:
+    """Return the valid JWTs of an account by node, in one group for each operator that the nodes trust.
+
+    Only JWTs within a group are comparable, because each node rightly has the JWT that its own operator signed.
+    """
+    tokens_by_operator: dict[frozenset[str], dict[str, Token]] = {}
+    for node, stored in files_by_node.items():
+        token = stored.file.token
+        if isinstance(token, Token) and account_flaw(token, account, stored.operator) is None:
+            operator_keys = frozenset(stored.operator.keys if stored.operator else ())
+            tokens_by_operator.setdefault(operator_keys, {})[node] = token
+    return list(tokens_by_operator.values())
 
 
 def _describe_version(token: Token) -> str:
@@ -404,11 +451,8 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
     for issuer, accounts in foreign_accounts.items():
         yield _foreign_accounts_finding(cluster, issuer, accounts)
 
-    # accounts whose signing key is not trusted are reported once for each key, and so are skipped below. The keys of
-    # other operators are reported above. AC009 has those that the operator lists on no node, or only on some
-    reported_by_issuer: set[str] = set()
-    reported_by_issuer.update(*foreign_accounts.values(), *retired_keys(cluster).values())
-    reported_by_issuer.update(*(issuers[key] for key in partly_listed_keys(cluster)))
+    # accounts with an untrusted signing key get one finding for that key, instead of one for each account
+    reported_by_issuer = _accounts_of_unlisted_keys(cluster, issuers).union(*foreign_accounts.values())
     valid_files = cache(lambda: _newest_valid_files(cluster))  # only a finding needs them
     for account, files_by_node in sorted(files.items()):
         if account in reported_by_issuer or not _has_any_flaw(account, files_by_node):
@@ -418,6 +462,17 @@ def account_jwt_invalid(cluster: Cluster) -> Iterator[Finding | Gap]:
         else:
             paths = {node: [_jwt_path(cluster, node, account)] for node in sorted(files_by_node)}
             yield _stray_file_finding(account, paths)
+
+
+def _accounts_of_unlisted_keys(cluster: Cluster, issuers: dict[str, set[str]]) -> set[str]:
+    """Return the accounts whose signing key the operator's JWT lists on no node, or only on some nodes.
+
+    ``issuers`` has the accounts that each key has signed.
+    """
+    accounts: set[str] = set()
+    accounts.update(*retired_keys(cluster).values())
+    accounts.update(*(issuers[key] for key in partly_listed_keys(cluster)))
+    return accounts
 
 
 def _has_any_flaw(account: str, files_by_node: Mapping[str, _ResolverFile]) -> bool:
@@ -551,10 +606,7 @@ def _make_usage_test(cluster: Cluster) -> Callable[[str], bool]:
     If the streams of a node were not read, every account may be in use.
     """
     are_streams_unknown = any(gaps_in(node.name, node.stream_directories) for node in cluster.nodes)
-    with_refused_clients: set[str] = set()
-    for node in cluster.nodes:
-        refused_users = [client.user for client in items_of(node.lost_clients) if client.user]
-        with_refused_clients |= {user.account or user.issuer for user in refused_users}
+    with_refused_clients = _accounts_with_refused_clients(cluster)
 
     @cache
     def accounts_with_streams() -> set[str]:
@@ -565,6 +617,15 @@ def _make_usage_test(cluster: Cluster) -> Callable[[str], bool]:
         return are_streams_unknown or account in with_refused_clients or account in accounts_with_streams()
 
     return may_be_in_use
+
+
+def _accounts_with_refused_clients(cluster: Cluster) -> set[str]:
+    """Return the keys of the accounts of all users whose connections a server has refused."""
+    accounts: set[str] = set()
+    for node in cluster.nodes:
+        refused_users = [client.user for client in items_of(node.lost_clients) if client.user]
+        accounts |= {user.account or user.issuer for user in refused_users}
+    return accounts
 
 
 def _remedies_without_valid_jwt(account: str, files: Mapping[str, list[str]], *, has_data: bool) -> tuple[Remedy, ...]:

@@ -35,40 +35,39 @@ class ConsumerCount(Struct, frozen=True):
 def consumer_counts(cluster: Cluster, account: Account, streams: Sequence[Stream]) -> list[ConsumerCount]:
     """Count the consumers of each stream against each limited tier that a new consumer of the stream can select.
 
-    A consumer belongs to the tier of its own number of replicas, which is at most that of its stream. Some versions
-    of the server count all consumers of the stream against every tier.
-
     A tier is the set of limits in the account's JWT for one replica count. An account without tiers has one set, with
-    ``replicas`` 0, for all counts.
+    ``replicas`` 0, for all counts. A consumer belongs to the tier of its own number of replicas, which is at most that
+    of its stream. Some versions of the server count all consumers of the stream against every tier.
     """
     counts_all_tiers = _counts_all_tiers(cluster)
-    by_stream_and_replicas = Counter(
-        (consumer.stream, len(consumer.followers) + 1)
-        for _, consumer in led_consumers(cluster)
-        if consumer.account == account.key
-    )
+    by_stream_and_replicas = _count_by_stream_and_replicas(cluster, account)
     counts = []
     for stream in streams:
         if stream.state is None:
             continue
         stream_replicas = stream.config.num_replicas
-        in_lower_tiers = {
+        # a consumer has as many replicas as its stream, unless it is known to have fewer
+        by_replicas = {
             replicas: by_stream_and_replicas[stream.name, replicas] for replicas in range(1, stream_replicas)
         }
+        by_replicas[stream_replicas] = stream.state.consumers - sum(by_replicas.values())
         for tier in account.token.tiers:
             is_unlimited = tier.max_consumers <= 0
             if is_unlimited or tier.replicas > stream_replicas:
                 continue
-            account_has_tiers = bool(tier.replicas)
-            if counts_all_tiers or not account_has_tiers:
-                used = stream.state.consumers
-            elif tier.replicas == stream_replicas:
-                # the stream's own tier has all consumers that are not known to have fewer replicas
-                used = stream.state.consumers - sum(in_lower_tiers.values())
-            else:
-                used = in_lower_tiers[tier.replicas]
+            counts_every_consumer = counts_all_tiers or tier.replicas == 0
+            used = stream.state.consumers if counts_every_consumer else by_replicas[tier.replicas]
             counts.append(ConsumerCount(stream, tier.replicas, used, tier.max_consumers, counts_all_tiers))
     return counts
+
+
+def _count_by_stream_and_replicas(cluster: Cluster, account: Account) -> Counter[tuple[str, int]]:
+    """Count the consumers of an account that have a leader, by the name of their stream and their own replica count."""
+    return Counter(
+        (consumer.stream, len(consumer.followers) + 1)
+        for _, consumer in led_consumers(cluster)
+        if consumer.account == account.key
+    )
 
 
 def _counts_all_tiers(cluster: Cluster) -> bool:

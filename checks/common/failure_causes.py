@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from symphony_doctor.api import FatalLine, FatalReason, LogKind, Missing, Node, Seen
+from symphony_doctor.api import Disk, FatalLine, FatalReason, LogKind, Missing, Node, Seen
 from symphony_doctor.internal_api import QUOTA, failed_path, hangs, items_of
 
 from .ongoing_complaints import events_of
@@ -70,17 +70,25 @@ def _has_room_again(node: Node, error: str) -> bool:
     store = node.store.value if isinstance(node.store, Seen) else None
     if store is None or store.disk is None:
         return False
-    # df shows no quota, and the disk of a copied directory is another one
-    if QUOTA in error or not _is_on_its_host(node):
-        return False
-    path = failed_path(error)
-    is_in_store = path.startswith(store.path.removesuffix("/jetstream")) or "/jetstream/" in path
-    if path.startswith("/") and not is_in_store:
+    if QUOTA in error:
+        return False  # the free space of a disk does not show whether a quota is still exceeded
+    if not _is_on_its_host(node):
+        return False  # the doctor has measured the disk of a copy, not the node's own
+    if _may_be_on_other_disk(failed_path(error), store.path):
         return False  # only the disk of the store was measured
-    disk = store.disk
+    return _has_free_bytes_and_inodes(store.disk)
+
+
+def _may_be_on_other_disk(path: str, store_path: str) -> bool:
+    """Tell whether ``path`` is an absolute path outside the JetStream store."""
+    is_in_store = path.startswith(store_path.removesuffix("/jetstream")) or "/jetstream/" in path
+    return path.startswith("/") and not is_in_store
+
+
+def _has_free_bytes_and_inodes(disk: Disk) -> bool:
     has_bytes = disk.used_percent < NEARLY_FULL or disk.free >= _ENOUGH_BYTES
-    has_files = disk.used_files_percent < NEARLY_FULL or disk.free_files >= _ENOUGH_FILES
-    return has_bytes and has_files
+    has_inodes = disk.used_files_percent < NEARLY_FULL or disk.free_files >= _ENOUGH_FILES
+    return has_bytes and has_inodes
 
 
 def _is_on_its_host(node: Node) -> bool:

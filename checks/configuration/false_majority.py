@@ -40,12 +40,13 @@ def is_misspelt(difference: Difference, settings: Settings) -> bool:
         return False
     usual_nodes = difference.values.keys() - set(difference.odd)
     siblings = _common_siblings(added_path, usual_nodes, settings)
-    for name in difference.odd:
-        present_paths = {setting.path for setting in settings[name]}
+
+    def lacks_similar_key(node: str) -> bool:
+        present_paths = {setting.path for setting in settings[node]}
         missing_keys = [sibling[-1] for sibling in siblings if first_lacking(sibling, present_paths)]
-        if not get_close_matches(added_path[-1], missing_keys, cutoff=_MIN_SIMILARITY):
-            return False
-    return True
+        return bool(get_close_matches(added_path[-1], missing_keys, cutoff=_MIN_SIMILARITY))
+
+    return all(map(lacks_similar_key, difference.odd))
 
 
 def _common_siblings(path: tuple[str, ...], nodes: Iterable[str], settings: Settings) -> set[tuple[str, ...]]:
@@ -69,33 +70,51 @@ def with_true_model(cluster: Cluster, file: str, difference: Difference) -> Diff
     """
     if difference.model is None:
         return difference
-    values = difference.values
-    # a value is set if it has a place in the file, and is not empty
-    nodes_with_value = [name for name, (shown, where) in values.items() if where and shown.strip() not in EMPTY]
-    majority_has_value = difference.model in nodes_with_value
-
-    # no majority is a reason to weaken TLS
-    protected_nodes = _nodes_protected_by_setting(cluster, difference) if file == "nats.config" else []
-    if protected_nodes and difference.model not in protected_nodes:
-        return _with_right_nodes(difference, protected_nodes)
-
-    # a value that only one node has was removed from the others, if all their files were edited later
-    if len(nodes_with_value) == 1 and not majority_has_value:
-        nodes_without_value = sorted(values.keys() - set(nodes_with_value))
-        if are_all_newer(cluster, file, nodes_without_value, than=nodes_with_value[0]):
-            return _with_right_nodes(difference, nodes_with_value)
-
-    # a valid seed or JWT wins over a garbled one
-    valid_nodes = _nodes_with_valid_key(cluster, difference) if file == "symphony.config" else []
-    majority_is_garbled = majority_has_value and difference.model not in valid_nodes
-    if valid_nodes and majority_is_garbled:
-        return _with_right_nodes(difference, valid_nodes)
-
-    # a nats.config with which no node can start is not a model, so all nodes count as deviating
-    majority = values.keys() - set(difference.odd)
+    right_minority = (
+        _minority_with_stronger_tls(cluster, file, difference)
+        or _last_node_with_value(cluster, file, difference)
+        or _minority_with_valid_key(cluster, file, difference)
+    )
+    if right_minority:
+        return _with_right_nodes(difference, right_minority)
+    majority = difference.values.keys() - set(difference.odd)
     if file == "nats.config" and all(cannot_start(node_of(cluster, name)) for name in majority):
-        return replace(difference, usual="the same on all nodes", model=None, odd=tuple(sorted(values)))
+        return replace(difference, usual="the same on all nodes", model=None, odd=tuple(sorted(difference.values)))
     return difference
+
+
+def _minority_with_stronger_tls(cluster: Cluster, file: str, difference: Difference) -> list[str]:
+    """Return the nodes whose value gives stronger TLS than the majority's. A majority must not weaken TLS."""
+    if file != "nats.config":
+        return []
+    protected_nodes = _nodes_protected_by_setting(cluster, difference)
+    return [] if difference.model in protected_nodes else protected_nodes
+
+
+def _last_node_with_value(cluster: Cluster, file: str, difference: Difference) -> list[str]:
+    """Return the only node that still has a setting, as a list of one, if the setting was removed from the others.
+
+    It counts as removed if the files of all other nodes were edited later than the file of that node.
+    """
+    nodes_with_value = _nodes_with_value(difference)
+    if len(nodes_with_value) != 1 or difference.model in nodes_with_value:
+        return []
+    other_nodes = sorted(difference.values.keys() - set(nodes_with_value))
+    return nodes_with_value if are_all_newer(cluster, file, other_nodes, than=nodes_with_value[0]) else []
+
+
+def _minority_with_valid_key(cluster: Cluster, file: str, difference: Difference) -> list[str]:
+    """Return the nodes with a valid seed or JWT in symphony.config, if the majority has a garbled one."""
+    if file != "symphony.config":
+        return []
+    valid_nodes = _nodes_with_valid_key(cluster, difference)
+    is_majority_garbled = difference.model in _nodes_with_value(difference) and difference.model not in valid_nodes
+    return valid_nodes if is_majority_garbled else []
+
+
+def _nodes_with_value(difference: Difference) -> list[str]:
+    """Return the nodes whose file contains the setting with a value that is not empty."""
+    return [name for name, (shown, where) in difference.values.items() if where and shown.strip() not in EMPTY]
 
 
 def _with_right_nodes(difference: Difference, right_nodes: list[str]) -> Difference:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -159,14 +159,18 @@ def _compare_reported_limit(cluster: Cluster, limit: str, live: Mapping[str, See
     for name, jetstream in live.items():
         if jetstream.value.enabled:
             sizes[name] = Seen(_usage_of(jetstream.value, limit).allowed, jetstream.where)
-    largest = max((size.value or 0 for size in sizes.values()), default=0)
-    lower_nodes = tuple(sorted(name for name, size in sizes.items() if 2 * (size.value or 0) < largest))
+    lower_nodes = _nodes_below_half_of_largest(sizes)
     if not lower_nodes:
         return
     if len(lower_nodes) < cluster.majority:
         yield _unequal_limit_finding(limit, lower_nodes, sizes)
     else:
         yield _higher_limit_finding(cluster, limit, lower_nodes, sizes)
+
+
+def _nodes_below_half_of_largest(sizes: _Sizes) -> tuple[str, ...]:
+    largest = max((size.value or 0 for size in sizes.values()), default=0)
+    return tuple(sorted(name for name, size in sizes.items() if 2 * (size.value or 0) < largest))
 
 
 def _usage_of(jetstream: JetStream, limit: str) -> _Usage:
@@ -256,17 +260,11 @@ def _with_computed_limit(
     """
     key = f"jetstream.{limit}"
     nodes = [node_of(cluster, name) for name in unset_finding.nodes]
-    computed_limits = []
-    for node in nodes:
-        if (limit, node.name) in too_small:
-            setting = effective.effective_settings(node)[key]
-            if setting.origin is effective.Origin.COMPUTED:
-                running_value, _ = setting.shown
-                computed_limits.append(f"{running_value} on {node.name}")
+    computed_limits = _describe_computed_values(key, [node for node in nodes if (limit, node.name) in too_small])
     if not computed_limits:
         return unset_finding
     remedies = unset_finding.remedies
-    # the finding is a mere precaution if no node sets the limit
+    # the finding is marked as a precaution if no node sets the limit. A value must then be proposed, not copied
     has_no_value_to_copy = unset_finding.is_precaution
     if limit == "max_file" and has_no_value_to_copy and (size := _fitting_max_file(nodes)):
         remedies = (_set_max_file_remedy(unset_finding.nodes, size),)
@@ -281,6 +279,17 @@ def _with_computed_limit(
         explains=(key,),
         is_precaution=False,
     )
+
+
+def _describe_computed_values(key: str, nodes: list[Node]) -> list[str]:
+    """Return "VALUE on NODE" for each of ``nodes`` whose server has computed the setting ``key`` by itself."""
+    descriptions = []
+    for node in nodes:
+        setting = effective.effective_settings(node)[key]
+        if setting.origin is effective.Origin.COMPUTED:
+            running_value, _ = setting.shown
+            descriptions.append(f"{running_value} on {node.name}")
+    return descriptions
 
 
 def _set_max_file_remedy(nodes: tuple[str, ...], size: int) -> Remedy:
@@ -341,23 +350,33 @@ def _with_choice_of_limit(cluster: Cluster, limit: str, finding: Finding, sizes:
     ``limit`` on each node, in bytes.
     """
     usual_nodes = sorted(sizes.keys() - set(finding.nodes))
-    if not usual_nodes:
-        return finding
-    usual_size = sizes[usual_nodes[0]].value or 0
-    if any((size.value or 0) > usual_size for size in sizes.values()):
+    if not usual_nodes or not _has_highest_limit(usual_nodes[0], sizes):
         return finding
     nodes_with_nonzero_limit = (name for name in finding.nodes if sizes[name].value)
     changed_nodes = changed_on_purpose(cluster, "nats.config", nodes_with_nonzero_limit, usual_nodes)
     if not changed_nodes:
         return finding
+    copy_remedies = _copy_limit_remedies(cluster, limit, changed_nodes, sizes)
+    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
+
+
+def _has_highest_limit(node: str, sizes: _Sizes) -> bool:
+    own_size = sizes[node].value or 0
+    return all((size.value or 0) <= own_size for size in sizes.values())
+
+
+def _copy_limit_remedies(cluster: Cluster, limit: str, changed_nodes: Iterable[str], sizes: _Sizes) -> list[Remedy]:
+    """Return a remedy for each value of ``limit`` on ``changed_nodes``, which copies that value to all other nodes.
+
+    A value is left out unless the streams of every other node are known to fit into it.
+    """
     changed_nodes_by_size = by_key((sizes[name].value or 0, name) for name in changed_nodes)
-    # for each deliberate value, one remedy that copies it from the nodes that have it to all others
     copy_remedies = []
     for new_size, sources in changed_nodes_by_size.items():
         targets = [name for name, size in sizes.items() if size.value != new_size]
         if all(_streams_fit_limit(cluster, limit, new_size, target, sources[0]) for target in targets):
             copy_remedies.append(spread(cluster, "nats.config", f"jetstream.{limit}", sources, targets))
-    return as_choice(finding, changed_nodes, usual_nodes, *copy_remedies)
+    return copy_remedies
 
 
 def _streams_fit_limit(cluster: Cluster, limit: str, size: int, target: str, source: str) -> bool:
@@ -373,15 +392,19 @@ def _streams_fit_limit(cluster: Cluster, limit: str, size: int, target: str, sou
         return max(usage.stored, usage.reserved) <= size
     if limit != "max_file":
         return False
-    on_target = target_node.stream_directories
-    on_source = source_node.stream_directories
+    return _stores_all_streams_of(source_node, target_node) and has_loaded(cluster, source_node, "nats.config")
+
+
+def _stores_all_streams_of(source: Node, target: Node) -> bool:
+    """Tell whether the disk of ``source`` is known to have every stream that the disk of ``target`` has."""
+    on_target = target.stream_directories
+    on_source = source.stream_directories
     if not isinstance(on_target, Seen) or not isinstance(on_source, Seen):
         return False
     if on_target.lacking is not None:
         return False  # the list is incomplete, so the target may have further streams
     streams_of_source = {(stream.account, stream.name) for stream in on_source.value}
-    source_has_all = all((stream.account, stream.name) in streams_of_source for stream in on_target.value)
-    return source_has_all and has_loaded(cluster, source_node, "nats.config")
+    return all((stream.account, stream.name) in streams_of_source for stream in on_target.value)
 
 
 _MAX_OVERSHOOT_FACTOR = 1.05

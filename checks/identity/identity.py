@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator, Mapping
+
 from symphony_doctor.api import (
     Because,
     Cluster,
@@ -189,15 +191,7 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     operators = yield from require(cluster, lambda node: node.operator)
     system_accounts = yield from require(cluster, lambda node: node.system_account)
-    # omit the nodes whose files or server have another identity than their stored data: theirs was replaced later, and
-    # does not come from their wizard
-    data_identity = DataIdentity(cluster)
-    with_replaced_identity = {*data_identity.foreign_files, *data_identity.foreign_servers}
-    keys_by_node = {}
-    for name, operator in operators.items():
-        if name in system_accounts and name not in with_replaced_identity:
-            preloaded = [entry.account for entry in items_of(node_of(cluster, name).preload)]
-            keys_by_node[name] = frozenset({*operator.value.keys, system_accounts[name].value, *preloaded})
+    keys_by_node = _keys_from_wizard(cluster, operators, system_accounts)
     # nodes that share any key come from the same run of the wizard
     node_groups = related_nodes(keys_by_node)
     if len(node_groups) <= 1:
@@ -225,6 +219,24 @@ def wizard_per_node(cluster: Cluster) -> Iterator[Finding | Gap]:
         # if unread nodes could still show that these nodes are right, the remedy is to read those instead
         remedies=if_outvoted(cluster, Kind.OPERATOR, nodes_to_change, *remedies),
     )
+
+
+def _keys_from_wizard(
+    cluster: Cluster, operators: Mapping[str, Seen[OperatorIdentity]], system_accounts: Mapping[str, Seen[str]]
+) -> dict[str, frozenset[str]]:
+    """Return the keys that the setup wizard created for each node: operator, system account and preloaded accounts.
+
+    A node is left out if its files or its server have another identity than its stored data. That identity was put
+    there later, so it does not come from the node's own run of the wizard.
+    """
+    data_identity = DataIdentity(cluster)
+    with_replaced_identity = {*data_identity.foreign_files, *data_identity.foreign_servers}
+    keys_by_node = {}
+    for name, operator in operators.items():
+        if name in system_accounts and name not in with_replaced_identity:
+            preloaded = [entry.account for entry in items_of(node_of(cluster, name).preload)]
+            keys_by_node[name] = frozenset({*operator.value.keys, system_accounts[name].value, *preloaded})
+    return keys_by_node
 
 
 @check(
@@ -258,15 +270,7 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
     """
     logins = {node.name: _login_result(node) for node in cluster.nodes}
     accepting_nodes = [name for name, login in logins.items() if isinstance(login, Seen)]
-    rejections: dict[str, Missing] = {}
-    for name, login in logins.items():
-        if not isinstance(login, Missing):
-            continue
-        # a rejection proves a difference only if another node accepts the same user
-        if accepting_nodes and login.reason in _REJECTIONS:
-            rejections[name] = login
-        else:
-            yield Gap(name, login)
+    rejections = yield from _proven_rejections(logins, is_accepted_elsewhere=bool(accepting_nodes))
     if not rejections:
         return
 
@@ -286,6 +290,24 @@ def identity_rejected(cluster: Cluster) -> Iterator[Finding | Gap]:
         ),
         remedies=remedy,
     )
+
+
+def _proven_rejections(
+    logins: Mapping[str, object], *, is_accepted_elsewhere: bool
+) -> Generator[Gap, None, dict[str, Missing]]:
+    """Return the failed logins that prove a different identity, by node. Yield a gap for each other failed login.
+
+    A rejection is proof only if another node accepts the same user. Otherwise the user itself may be invalid.
+    """
+    rejections: dict[str, Missing] = {}
+    for name, login in logins.items():
+        if not isinstance(login, Missing):
+            continue
+        if is_accepted_elsewhere and login.reason in _REJECTIONS:
+            rejections[name] = login
+        else:
+            yield Gap(name, login)
+    return rejections
 
 
 def _login_result(node: Node) -> Evidence[object]:

@@ -108,48 +108,57 @@ class _NodeCoverage(Struct, frozen=True):
 
 
 def _compare(cluster: Cluster, service: Service, pools: list[PoolInFile]) -> _NodeCoverage:
-    """Compare the servers of some pools with the nodes that have a port for ``service``.
+    """Compare the servers of some load balancer pools with the nodes that have a port for ``service``.
 
-    The address of a server can fit one node, several nodes, or none. No node counts as missing while the pools may have
-    unknown servers, and no server counts as unknown while the port of a node is unknown.
+    No node counts as missing while the pools may have servers that the doctor does not know. Likewise, no server
+    counts as unknown while the port of a node is unknown, because the server could be that node.
     """
     ports, unknown_ports = known(cluster, lambda node: port_of(node, service))
     servers = list({server.address.lower(): server for server in _servers_of(pools)}.values())
     # the reasons why the pools may have servers that the doctor does not know
     gaps = _gaps_of_pools(pools, servers)
-    # `unused` is the reason why a server gets no traffic, and `nodes` are the nodes that its address can mean
-    enabled_servers = [server for server in servers if not server.unused]
-    listed_nodes = {server.nodes[0] for server in servers if len(server.nodes) == 1}
-    reached_nodes = {server.nodes[0] for server in enabled_servers if len(server.nodes) == 1}
-    # for each set of nodes that an address can mean, the number of servers with such an address
-    ambiguous_counts = Counter(server.nodes for server in enabled_servers if len(server.nodes) > 1)
-    possibly_listed_nodes = set(chain.from_iterable(ambiguous_counts))
-
-    # too few servers: nodes that no server can mean, and for each ambiguous set the number that it lacks
-    missing_nodes = tuple(sorted(set(ports) - listed_nodes - possibly_listed_nodes))
-    missing_among = tuple(
-        (len(nodes) - count, nodes) for nodes, count in ambiguous_counts.items() if count < len(nodes)
-    )
-    # too many servers: those that fit no node, and those of a set that has more servers than nodes
-    with_too_many_servers = {nodes for nodes, count in ambiguous_counts.items() if count > len(nodes)}
-    unknown_servers = tuple(
-        server
-        for server in enabled_servers
-        if server.port is not None and (not server.nodes or server.nodes in with_too_many_servers)
-    )
-    # servers without traffic, whose node no other server reaches
-    disabled_servers = tuple(
-        server
-        for server in servers
-        if server.unused and len(server.nodes) == 1 and server.nodes[0] not in reached_nodes
-    )
     return _NodeCoverage(
-        missing_nodes=() if gaps else missing_nodes,
-        missing_among=() if gaps else missing_among,
-        unknown_servers=() if unknown_ports else unknown_servers,
-        disabled_servers=disabled_servers,
+        missing_nodes=() if gaps else _nodes_without_server(set(ports), servers),
+        missing_among=() if gaps else _groups_with_too_few_servers(servers),
+        unknown_servers=() if unknown_ports else _servers_without_node(servers),
+        disabled_servers=_disabled_servers(servers),
         gaps=gaps,
     )
+
+
+def _count_ambiguous_servers(servers: list[PoolServer]) -> Counter[tuple[str, ...]]:
+    """Count the enabled servers whose address fits several nodes, by the group of nodes that it fits."""
+    return Counter(server.nodes for server in servers if not server.unused and len(server.nodes) > 1)
+
+
+def _nodes_without_server(nodes: set[str], servers: list[PoolServer]) -> tuple[str, ...]:
+    """Return those of ``nodes`` that no server of a pool can stand for."""
+    listed_nodes = {server.nodes[0] for server in servers if len(server.nodes) == 1}
+    possibly_listed_nodes = set(chain.from_iterable(_count_ambiguous_servers(servers)))
+    return tuple(sorted(nodes - listed_nodes - possibly_listed_nodes))
+
+
+def _groups_with_too_few_servers(servers: list[PoolServer]) -> tuple[tuple[int, tuple[str, ...]], ...]:
+    """Return how many servers are missing for each group of nodes that the addresses cannot tell apart, with the group.
+
+    For example, if two servers each fit any of three nodes, one node is missing, although it is unknown which one.
+    """
+    counts = _count_ambiguous_servers(servers)
+    return tuple((len(nodes) - count, nodes) for nodes, count in counts.items() if count < len(nodes))
+
+
+def _servers_without_node(servers: list[PoolServer]) -> tuple[PoolServer, ...]:
+    """Return the enabled servers with a known port that fit no node, or fit a group with more servers than nodes."""
+    overfull_groups = {nodes for nodes, count in _count_ambiguous_servers(servers).items() if count > len(nodes)}
+    candidates = (server for server in servers if not server.unused and server.port is not None)
+    return tuple(server for server in candidates if not server.nodes or server.nodes in overfull_groups)
+
+
+def _disabled_servers(servers: list[PoolServer]) -> tuple[PoolServer, ...]:
+    """Return the servers that get no traffic, and whose node is not reached through another server either."""
+    unambiguous = [server for server in servers if len(server.nodes) == 1]
+    reached_nodes = {server.nodes[0] for server in unambiguous if not server.unused}
+    return tuple(server for server in unambiguous if server.unused and server.nodes[0] not in reached_nodes)
 
 
 def _servers_of(pools: list[PoolInFile]) -> Iterator[PoolServer]:

@@ -41,24 +41,37 @@ def failure_of(path: ClientPath) -> Failure | Missing | None:
         return Failure(f"leads to another cluster: {name}", forward_to_nodes)
     failure = path.failure
     if failure is None:
-        # the greeting came only after a TLS handshake. A server that demands this itself reports tls_required, so
-        # without that flag the TLS is the load balancer's
-        is_tls_of_proxy = path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required
-        if is_tls_of_proxy:
-            symptom = "ends TLS itself, so ordinary NATS clients get no greeting"
-            return Failure(
-                symptom,
-                f"{forward_to_nodes} as plain TCP, and configure TLS in nats.config",
-                is_partial=path.offers_tls,
-            )
-        return None
+        return _tls_termination(path, forward_to_nodes)
     if path.is_unreachable or failure.state is State.NOT_ASKED:
-        # no connection came about. That is a fault only if an address that the user gave refuses: an address from a
-        # file may have a port that only another load balancer uses
-        if failure.reason is Reason.REFUSED and path.source is PathSource.GIVEN:
-            return Failure("refuses connections", "start it, and let it listen on this port")
-        return failure
+        return _without_connection(path, failure)
     return _after_connecting(path, failure, forward_to_nodes)
+
+
+def _tls_termination(path: ClientPath, forward_to_nodes: str) -> Failure | None:
+    """Return a failure if the doctor's connection worked, but only because the load balancer ends TLS itself.
+
+    The sign is a NATS greeting that came only after a TLS handshake, and lacks tls_required. A server that demands
+    the handshake itself would set that flag. ``forward_to_nodes`` is the usual repair, as an imperative clause.
+    """
+    is_tls_of_proxy = path.greeting is not None and path.greeting.tls_first and not path.greeting.tls_required
+    if not is_tls_of_proxy:
+        return None
+    return Failure(
+        "ends TLS itself, so ordinary NATS clients get no greeting",
+        f"{forward_to_nodes} as plain TCP, and configure TLS in nats.config",
+        is_partial=path.offers_tls,
+    )
+
+
+def _without_connection(path: ClientPath, failure: Missing) -> Failure | Missing:
+    """Judge an address to which no connection came about. Return ``failure`` itself if that proves nothing.
+
+    It is a fault only if the user gave the address, and the connection was refused. An address from a file may have a
+    port that only another load balancer uses.
+    """
+    if failure.reason is Reason.REFUSED and path.source is PathSource.GIVEN:
+        return Failure("refuses connections", "start it, and let it listen on this port")
+    return failure
 
 
 def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str) -> Failure | Missing:
@@ -81,11 +94,15 @@ def _after_connecting(path: ClientPath, failure: Missing, forward_to_nodes: str)
         return _by_status(path, path.status, forward_to_nodes)
     if failure.reason is Reason.UNEXPECTED_RESPONSE and not is_gateway_error:
         return Failure(symptom, forward_to_nodes)
-    # no node has responded through the load balancer
-    if path.protocol is Protocol.NATS:
-        symptom = "sends no NATS greeting" if failure.reason is Reason.NO_RESPONSE else "closes without a NATS greeting"
-        forward_to_nodes += " as plain TCP"
-    return Failure(symptom, forward_to_nodes, is_unforwarded=True)
+    return _not_forwarded(path, failure, symptom, forward_to_nodes)
+
+
+def _not_forwarded(path: ClientPath, failure: Missing, symptom: str, forward_to_nodes: str) -> Failure:
+    """Return the failure of a load balancer that accepts a connection, but through which no node responds."""
+    if path.protocol is not Protocol.NATS:
+        return Failure(symptom, forward_to_nodes, is_unforwarded=True)
+    no_greeting = "sends no NATS greeting" if failure.reason is Reason.NO_RESPONSE else "closes without a NATS greeting"
+    return Failure(no_greeting, f"{forward_to_nodes} as plain TCP", is_unforwarded=True)
 
 
 def _in_tls(path: ClientPath, failure: Missing, symptom: str) -> Failure | Missing:

@@ -55,9 +55,8 @@ def unexpected(
 ) -> Iterator[Finding | Gap]:
     """Report TLS or a PROXY header that a load balancer sends to nodes which do not expect it, and so disconnect.
 
-    If no node is known to refuse it, yield a gap for each node whose settings are unknown.
-
-    These two are the wrappers of the ``forwarding``, which leads to the pool ``placed``.
+    TLS and the PROXY header are the wrappers that ``forwarding`` can add on its way to the pool ``placed``. If no node
+    is known to refuse a wrapper, yield a gap for each node whose settings are unknown.
     """
     for wrapper, where in forwarding.wrappers:
         expects_by_node, gaps = known(cluster, partial(_expects, service=service, wrapper=wrapper))
@@ -65,17 +64,9 @@ def unexpected(
         if not refusing_nodes:
             yield from gaps
             continue
-        if len(refusing_nodes) == len(expects_by_node):
-            nodes = "the nodes"
-            fault = "do not expect it"
-            detail = "The nodes will refuse every connection through it."
-        else:
-            nodes = listing(refusing_nodes)
-            fault = f"{verb(len(refusing_nodes), 'does', 'do')} not expect it"
-            detail = f"Every connection through it to {nodes} will fail."
+        nodes, fault, detail = _describe_refusal(refusing_nodes, node_count=len(expects_by_node))
         # a node can have proxy_protocol on, and still not read the header on this port; the detail then says why
-        has_proxy_setting = any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in refusing_nodes)
-        if wrapper is Wrapper.PROXY and has_proxy_setting:
+        if wrapper is Wrapper.PROXY and _has_any_proxy_setting(cluster, refusing_nodes):
             fault = "cannot read it"
             detail += f" {_why_proxy_setting_fails(service)}"
         yield cluster_finding(
@@ -86,6 +77,19 @@ def unexpected(
             remedies=change(placed, where, _HOW_TO_REMOVE_WRAPPER[placed.program, wrapper]),
             severity=Severity.ERROR,
         )
+
+
+def _describe_refusal(refusing_nodes: list[str], node_count: int) -> tuple[str, str, str]:
+    """Return three texts on nodes that refuse TLS or a PROXY header: the nodes, their fault, and the consequence."""
+    if len(refusing_nodes) == node_count:
+        return "the nodes", "do not expect it", "The nodes will refuse every connection through it."
+    nodes = listing(refusing_nodes)
+    fault = f"{verb(len(refusing_nodes), 'does', 'do')} not expect it"
+    return nodes, fault, f"Every connection through it to {nodes} will fail."
+
+
+def _has_any_proxy_setting(cluster: Cluster, names: list[str]) -> bool:
+    return any(is_on(node, "proxy_protocol") for node in cluster.nodes if node.name in names)
 
 
 def _why_proxy_setting_fails(service: Service) -> str:
@@ -113,15 +117,15 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
     if encrypts_again:
         instruction += f"; {_HOW_TO_REMOVE_WRAPPER[placed.program, Wrapper.TLS]}"
     remedy = change(placed, tls_listeners[0].where, instruction)
-    severity = Severity.ERROR
-    detail = "It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out."
     if not any(map(_requires_tls, cluster.nodes)):
         remedy = replace(remedy, costs=(*remedy.costs, "The traffic is not encrypted, unless nats.config sets up TLS"))
-        # the documented way of NATS to run behind a proxy that ends TLS
-        is_intended = any(is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
-        severity = Severity.INFO if is_intended else Severity.WARNING
-        if is_intended:
-            detail = "Only clients that begin with the TLS handshake can connect. All others time out."
+    severity = _severity_of_ended_tls(cluster, encrypts_again=encrypts_again)
+    if severity is Severity.INFO:
+        detail = "Only clients that begin with the TLS handshake can connect. All others time out."
+    else:
+        detail = (
+            "It waits for a TLS handshake, but a NATS client waits for the server first. Connections will time out."
+        )
     return cluster_finding(
         title=f"{forwarding.title} ends TLS on the NATS port",
         detail=detail,
@@ -132,6 +136,18 @@ def ended_tls(cluster: Cluster, placed: PoolInFile, forwarding: Forwarding) -> F
         remedies=remedy,
         severity=severity,
     )
+
+
+def _severity_of_ended_tls(cluster: Cluster, *, encrypts_again: bool) -> Severity:
+    """Return how serious it is that a load balancer ends TLS on its NATS port.
+
+    It is an error if a node requires TLS. It is only information if it seems intended: allow_non_tls, with plain
+    connections from the proxy to the nodes, is the documented way to run NATS behind such a proxy.
+    """
+    if any(map(_requires_tls, cluster.nodes)):
+        return Severity.ERROR
+    is_intended = any(is_on(node, "allow_non_tls") for node in cluster.nodes) and not encrypts_again
+    return Severity.INFO if is_intended else Severity.WARNING
 
 
 def may_begin_with_tls(node: Node) -> bool:

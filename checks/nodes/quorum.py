@@ -235,13 +235,8 @@ def _describe_down(cluster: Cluster, down: tuple[str, ...]) -> str:
 
 def _name_streams(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
     """Name streams with their accounts. Users' mirrors have the names of the system buckets, so they are counted."""
-    assignments = Prediction(cluster).assignments or {}
-    mirrors = {key for key in keys if key in assignments and assignments[key].is_mirror and key.name in SYSTEM_BUCKETS}
-    names = []
-    for key in keys:
-        if key not in mirrors:
-            account = cluster.account(key.account)
-            names.append(f"{key.name} of account {account.name}" if account and account.name else key.name)
+    mirrors = _mirrors_of_system_buckets(cluster, keys)
+    names = [_name_with_account(cluster, key) for key in keys if key not in mirrors]
     parts = []
     if names:
         parts.append(listing(names, most=4))
@@ -250,25 +245,41 @@ def _name_streams(cluster: Cluster, keys: tuple[StreamKey, ...]) -> str:
     return "; ".join(filter(None, parts))
 
 
+def _mirrors_of_system_buckets(cluster: Cluster, keys: tuple[StreamKey, ...]) -> set[StreamKey]:
+    assignments = Prediction(cluster).assignments or {}
+    return {key for key in keys if key in assignments and assignments[key].is_mirror and key.name in SYSTEM_BUCKETS}
+
+
+def _name_with_account(cluster: Cluster, key: StreamKey) -> str:
+    account = cluster.account(key.account)
+    return f"{key.name} of account {account.name}" if account and account.name else key.name
+
+
 def _blocks_streams(cluster: Cluster, down: tuple[str, ...], unavailable: tuple[StreamKey, ...]) -> bool:
     """Tell whether streams that matter are unavailable, and the nodes that they need show no sign of returning.
 
     The mirrors of system buckets in users' accounts do not matter, because Symphony creates them again.
     """
-    # a server that has a process, or is loading its streams, may be back soon
-    if any(node.loading or node.has_process for node in cluster.nodes if node.name in down):
+    if _may_return(cluster, down):
         return False
-    # "emptied" nodes are down, and have lost their disk with the only copy of a stream
-    if any(name in Prediction(cluster).emptied for name in down):
-        return False  # its machine exists, and DL003 fills its new disk
     for key in unavailable:
         is_mirror_of_user = key.name in SYSTEM_BUCKETS and key.account != cluster.symphony_account
         if not is_mirror_of_user:
             return True
-    # Without the files of a node, the assignments are unknown. A leaderless pair of replicas is then the sign.
+    # if no node's files were read, `unavailable` is empty because the placement of the streams is unknown. A stream
+    # with two replicas and no leader then shows that it waits for a node that is down
     return any(
         stream.state and not stream.by_leader and stream.config.num_replicas == PAIR for stream in cluster.streams
     )
+
+
+def _may_return(cluster: Cluster, down: tuple[str, ...]) -> bool:
+    """Tell whether any of the nodes that are down shows a sign that it will return."""
+    # a server that has a process, or is loading its streams, may be back soon
+    if any(node.loading or node.has_process for node in cluster.nodes if node.name in down):
+        return True
+    # an "emptied" node has lost its disk, but its machine exists. The remedy of DL003 fills its new disk
+    return any(name in Prediction(cluster).emptied for name in down)
 
 
 def _outage_finding(
@@ -301,10 +312,9 @@ def _outage_finding(
     remedies = (*replacements, *bring_up(cluster, down), *last_resorts)
     if has_quorum and remedies and _blocks_streams(cluster, down, unavailable):
         giving_up = give_up_nodes(cluster, down)
-        removes_nodes = any(isinstance(step, Doctor) and step.command == "remove-node" for step in giving_up.commands)
-        # giving up is offered beside a replacement only if it uses remove-node. Otherwise state what a replacement
-        # loses
-        if replacements and not removes_nodes:
+        # if a replacement is offered, giving up is a second option only where `remove-node` can do it. Otherwise the
+        # finding states what the replacement loses
+        if replacements and not _uses_remove_node(giving_up):
             sentences.append(f"A replacement {removal_loss(cluster, down)}.")
         else:
             remedies += (giving_up,)
@@ -326,6 +336,10 @@ def _outage_finding(
     return replace(finding, needs_cause_on_each_node=len(finding.nodes) > 1)
 
 
+def _uses_remove_node(remedy: Remedy) -> bool:
+    return any(isinstance(step, Doctor) and step.command == "remove-node" for step in remedy.commands)
+
+
 def _fatal_lines(cluster: Cluster, names: tuple[str, ...]) -> dict[str, FatalLine]:
     """Return the fatal line of each of some nodes whose log ends with one that still applies."""
     lines = {node.name: fatal_line(node) for node in cluster.nodes if node.name in names}
@@ -339,12 +353,11 @@ def _describe_logs(cluster: Cluster, down: tuple[str, ...], fatal_lines: dict[st
     shut_down = []
     for node in down_nodes:
         if node.name in fatal_lines:
-            continue
+            continue  # described above
         # a fatal line is outdated if its cause has been removed since
         if outdated_line := outdated_fatal_line(node):
             sentences.append(f"{node.name} stopped with: {outdated_line.text}. The cause seems to be gone.")
-        logs = items_of(node.log)
-        if logs and all(log.stopped for log in logs):
+        if _was_shut_down_cleanly(node):
             shut_down.append(node.name)
     sentences += (f"{node.name} is loading {list_loading(node.loading)}." for node in down_nodes if node.loading)
     if shut_down:
@@ -353,17 +366,17 @@ def _describe_logs(cluster: Cluster, down: tuple[str, ...], fatal_lines: dict[st
     return sentences
 
 
+def _was_shut_down_cleanly(node: Node) -> bool:
+    logs = items_of(node.log)
+    return bool(logs) and all(log.stopped for log in logs)
+
+
 def _remedy_for_unresolved_names(cluster: Cluster, down: tuple[str, ...]) -> Remedy | None:
     """Return the remedy for name resolution if all nodes but one count as down only because their names do not resolve.
 
     Such nodes were neither read nor reached, so they may be up. In any other case, return ``None``.
     """
-    unresolved: list[tuple[str, ConfiguredRoute]] = []
-    for node in cluster.nodes:
-        for route in items_of(node.configured_routes):
-            is_unresolved = isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED
-            if is_unresolved:
-                unresolved.append((node.name, route))
+    unresolved = list(_unresolved_routes(cluster))
     unresolved_nodes = {route.targets[0] for _, route in unresolved if len(route.targets) == 1}
     unread_nodes = {name for name in down if _is_unread(node_of(cluster, name))}
     if not unresolved or len(unread_nodes & unresolved_nodes) != cluster.size - 1:
@@ -371,6 +384,14 @@ def _remedy_for_unresolved_names(cluster: Cluster, down: tuple[str, ...]) -> Rem
     dialling_node, route = unresolved[0]
     _, remedy = dial_failure(cluster, dialling_node, host_of(route.address))
     return remedy
+
+
+def _unresolved_routes(cluster: Cluster) -> Iterator[tuple[str, ConfiguredRoute]]:
+    """Yield each configured route whose host name does not resolve, after the name of the node that has the route."""
+    for node in cluster.nodes:
+        for route in items_of(node.configured_routes):
+            if isinstance(route.probe, Missing) and route.probe.reason is Reason.UNRESOLVED:
+                yield node.name, route
 
 
 def _outage_evidence(running: dict[str, Seen[Running]], fatal_lines: dict[str, FatalLine]) -> Iterator[EvidenceEntry]:

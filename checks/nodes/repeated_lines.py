@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -108,10 +110,7 @@ def log_repeated_complaint(
     """
     logs, gaps = current_logs(cluster)
     yield from gaps
-    node_logs: list[tuple[Node, Log]] = []
-    for node in cluster.nodes:
-        if node.name in logs:
-            node_logs += ((node, log) for log in logs[node.name].value)
+    node_logs = list(_logs_with_their_nodes(cluster, logs))
     # the times of starts, stops, elections, reloads and reconnections
     disturbances = list(_disturbances(cluster, (log for _, log in node_logs)))
     complaints: list[_Complaint] = []
@@ -127,6 +126,13 @@ def log_repeated_complaint(
         complaints += _most_specific(recent)
     for subject, of_subject in _by_subject(cluster, complaints).items():
         yield _finding(cluster, subject, of_subject)
+
+
+def _logs_with_their_nodes(cluster: Cluster, logs: Mapping[str, Seen[tuple[Log, ...]]]) -> Iterator[tuple[Node, Log]]:
+    for node in cluster.nodes:
+        if node.name in logs:
+            for log in logs[node.name].value:
+                yield node, log
 
 
 def _disturbances(cluster: Cluster, logs: Iterable[Log]) -> Iterator[float]:
@@ -153,8 +159,9 @@ def _complaints_in_log(
     last_disturbance = max((time for time in disturbances if time <= log_end + _SETTLING_SECONDS), default=-inf)
     for line in log.repeated:
         if line.is_refusal and isinstance(node.lost_clients, Seen):
-            continue  # SV010 has the server's own list of these clients
-        # only lines after this time count. For an invalid request all do, because no election causes or ends it
+            continue  # the server has listed the clients that it refused, and SV010 reports them from that list
+        # a line counts only if it was written after the cluster had settled. A line about a client's invalid request
+        # always counts, because an election neither causes nor ends such requests
         calm_at = -inf if line.request_flaw else last_disturbance + _SETTLING_SECONDS
         if complaint := _as_complaint(node.name, line, calm_at, log_end, least_lines, lasts_seconds):
             yield complaint
@@ -169,26 +176,58 @@ def _as_complaint(
     A routine line, which healthy servers write for a while, is a complaint only if it has continued for a minute.
     """
     if not line.times:
-        # the log has no times, so only the count can decide
-        is_frequent = line.count >= least_lines and not line.is_routine
-        return _Complaint(node, line, None, is_ongoing=False) if is_frequent else None
-    times = sorted(time for time in line.times if time > calm_at)
-    # Only the latest times are stored. If all of them count, the lines before them are taken to count too.
-    has_earlier_lines = len(times) == len(line.times) < line.count
-    count = line.count if has_earlier_lines else len(times)
+        return _as_undated_complaint(node, line, least_lines)
+    repeats = _repeats_after(line, calm_at)
     min_count = max(least_lines, _ROUTINE_LINES if line.is_routine else 1)
-    if count < min_count:
+    if repeats is None or repeats.total < min_count:
         return None
-    first_at = max(calm_at, line.first_at or times[0]) if has_earlier_lines else times[0]
-    lasted = times[-1] - first_at
-    usual_interval = (times[-1] - times[0]) / len(times)
-    pause = max(0.0, log_end - times[-1])
-    # the line continues if the log has missed only a few of its usual intervals, within fixed bounds
-    continues = pause <= min(_MAX_PAUSE_SECONDS, max(_MIN_PAUSE_SECONDS, _MISSED_INTERVALS * usual_interval))
+    pause = max(0.0, log_end - repeats.last_at)
+    continues = pause <= repeats.longest_normal_pause
     if line.is_routine:
-        return _Complaint(node, line, pause, is_ongoing=True) if continues and lasted >= _ROUTINE_SECONDS else None
-    is_serious = lasted >= lasts_seconds or count >= _BURST_LINES
+        has_persisted = continues and repeats.seconds >= _ROUTINE_SECONDS
+        return _Complaint(node, line, pause, is_ongoing=True) if has_persisted else None
+    is_serious = repeats.seconds >= lasts_seconds or repeats.total >= _BURST_LINES
     return _Complaint(node, line, pause, is_ongoing=continues and is_serious)
+
+
+def _as_undated_complaint(node: str, line: RepeatedLine, least_lines: float) -> _Complaint | None:
+    """Judge a line of a log without timestamps by its count alone. It is never known to be ongoing."""
+    is_frequent = line.count >= least_lines and not line.is_routine
+    return _Complaint(node, line, None, is_ongoing=False) if is_frequent else None
+
+
+class _Repeats(NamedTuple):
+    """How often and for how long a server has repeated a line. All times are in seconds."""
+
+    total: int
+    seconds: float
+    last_at: float
+    usual_interval: float
+
+    @property
+    def longest_normal_pause(self) -> float:
+        """The pause up to which the line counts as continuing: a few of its usual intervals, within fixed bounds."""
+        return min(_MAX_PAUSE_SECONDS, max(_MIN_PAUSE_SECONDS, _MISSED_INTERVALS * self.usual_interval))
+
+
+def _repeats_after(line: RepeatedLine, start: float) -> _Repeats | None:
+    """Summarise the occurrences of a line after the time ``start``, or return ``None`` if there are none.
+
+    ``line.count`` counts all occurrences, but ``line.times`` has only the times of the latest ones. If all of these
+    times are after ``start``, the earlier occurrences are assumed to be after it too.
+    """
+    times = sorted(time for time in line.times if time > start)
+    if not times:
+        return None
+    includes_earlier_lines = len(times) == len(line.times) and line.count > len(times)
+    if includes_earlier_lines:
+        total = line.count
+        first_at = max(start, line.first_at or times[0])
+    else:
+        total = len(times)
+        first_at = times[0]
+    usual_interval = (times[-1] - times[0]) / len(times)
+    return _Repeats(total, seconds=times[-1] - first_at, last_at=times[-1], usual_interval=usual_interval)
 
 
 def _most_specific(complaints: list[_Complaint]) -> list[_Complaint]:
@@ -253,9 +292,7 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
     nodes = tuple(sorted({complaint.node for complaint in complaints if complaint.is_ongoing is worst.is_ongoing}))
     # set only for a line about an invalid request of a client; "field" means that it has an unknown field
     request_flaw = worst.line.request_flaw
-    is_field_ignored = request_flaw == "field" and all(
-        _ignores_fields(node) for node in cluster.nodes if node.name in nodes
-    )
+    is_field_ignored = request_flaw == "field" and _all_ignore_unknown_fields(cluster, nodes)
     if request_flaw:
         effect = "The field is ignored" if is_field_ignored else "The requests fail"
         remedies = [Remedy("Update the client that sends this request, or its NATS library", ())]
@@ -281,6 +318,10 @@ def _finding(cluster: Cluster, subject: Subject, complaints: list[_Complaint]) -
     )
     # any other line may be in the table of known errors, which adds a cause and a remedy
     return finding if request_flaw else _with_cause(finding, worst)
+
+
+def _all_ignore_unknown_fields(cluster: Cluster, names: tuple[str, ...]) -> bool:
+    return all(_ignores_fields(node) for node in cluster.nodes if node.name in names)
 
 
 def _title(cluster: Cluster, subject: Subject, nodes: tuple[str, ...], complaint: _Complaint) -> str:

@@ -77,25 +77,35 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
     quorum_probes = [probe for probe in stateful_set.ready_probes if _needs_quorum_anywhere(cluster, probe)]
     if not quorum_probes:
         return
-    probe_field = quorum_probes[0].field or "probe"
-    waiting_nodes = [node for node, pod in pods_of(cluster) if node.is_up and pod.is_ready is False]
-    evidence = [
-        EvidenceEntry(node.name, place_of(stateful_set), "a probe that passes without a quorum", quorum_probes[0].path)
-        for node, _ in pods_of(cluster)
-    ]
-    # first cause: each pod starts only after the previous one is ready
     if stateful_set.starts_in_order:
-        has_too_few_pods = len(stateful_set.pods) <= stateful_set.replicas // 2
-        yield _deadlock(
-            cluster,
-            subject=Subject("cluster", f"StatefulSet {stateful_set.name}"),
-            title=f"StatefulSet {stateful_set.name} starts each pod only after the previous one is ready",
-            cause=f"Its podManagementPolicy is OrderedReady, and its {probe_field} needs a quorum.",
-            evidence=evidence,
-            remedy=change_probes(cluster, stateful_set, quorum_probes),
-            is_deadlocked=bool(waiting_nodes) and has_too_few_pods,
-        )
-    # second cause: the routes use a Service that hides the pods until they are ready
+        yield _ordered_start_finding(cluster, stateful_set, quorum_probes)
+    yield from _hidden_pods_findings(cluster, stateful_set, quorum_probes[0])
+
+
+def _ordered_start_finding(cluster: Cluster, stateful_set: StatefulSet, quorum_probes: list[Probe]) -> Finding:
+    """Return the finding that each pod starts only after the previous one is ready, which takes a quorum.
+
+    The deadlock has already happened if a pod waits to become ready, and too few pods exist to form a majority.
+    """
+    probe = quorum_probes[0]
+    has_too_few_pods = len(stateful_set.pods) <= stateful_set.replicas // 2
+    return _deadlock(
+        cluster,
+        subject=Subject("cluster", f"StatefulSet {stateful_set.name}"),
+        title=f"StatefulSet {stateful_set.name} starts each pod only after the previous one is ready",
+        cause=f"Its podManagementPolicy is OrderedReady, and its {probe.field or 'probe'} needs a quorum.",
+        evidence=_probe_evidence(cluster, stateful_set, probe),
+        remedy=change_probes(cluster, stateful_set, quorum_probes),
+        is_deadlocked=bool(_running_but_unready(cluster)) and has_too_few_pods,
+    )
+
+
+def _hidden_pods_findings(cluster: Cluster, stateful_set: StatefulSet, probe: Probe) -> Iterator[Finding | Gap]:
+    """Yield a finding if the routes use a Service that hides each pod until ``probe``, which needs a quorum, passes.
+
+    The servers then cannot find each other to form that quorum. The deadlock has already happened if two waiting nodes
+    have no route to each other.
+    """
     service = stateful_set.service
     if isinstance(service, Missing):
         yield Gap(None, service)
@@ -108,12 +118,22 @@ def start_needs_quorum(cluster: Cluster) -> Iterator[Finding | Gap]:
             cluster,
             subject=Subject("cluster", f"Service {name}"),
             title=f"Service {name} hides pods from routes until they are ready",
-            cause=f"It lacks publishNotReadyAddresses, and the {probe_field} of the pods needs a quorum.",
-            evidence=evidence,
+            cause=f"It lacks publishNotReadyAddresses, and the {probe.field or 'probe'} of the pods needs a quorum.",
+            evidence=_probe_evidence(cluster, stateful_set, probe),
             remedy=change_object("Set publishNotReadyAddresses in the Service", stateful_set.namespace, *patch),
-            # the deadlock has happened if two waiting nodes have no route to each other
-            is_deadlocked=service.value.selects_pods and _are_apart(waiting_nodes),
+            is_deadlocked=service.value.selects_pods and _are_apart(_running_but_unready(cluster)),
         )
+
+
+def _running_but_unready(cluster: Cluster) -> list[Node]:
+    return [node for node, pod in pods_of(cluster) if node.is_up and pod.is_ready is False]
+
+
+def _probe_evidence(cluster: Cluster, stateful_set: StatefulSet, probe: Probe) -> list[EvidenceEntry]:
+    return [
+        EvidenceEntry(node.name, place_of(stateful_set), "a probe that passes without a quorum", probe.path)
+        for node, _ in pods_of(cluster)
+    ]
 
 
 def _needs_quorum_anywhere(cluster: Cluster, probe: Probe) -> bool:
@@ -233,17 +253,12 @@ def _wrong_domain(
 
     It is only a warning while the servers are still connected and each has a route that resolves.
     """
-    service, has_namespace, namespace = domain.partition(".")
     right_domain = stateful_set.service_name
-    if has_namespace:
+    if "." in domain:
         right_domain += f".{stateful_set.namespace}"
-    if service == stateful_set.service_name:
-        mistake = f"namespace {namespace} instead of {stateful_set.namespace}"
-    else:
-        mistake = f"Service {service} instead of {stateful_set.service_name}"
+    mistake = _describe_domain_mistake(domain, stateful_set)
     count = len({route.address for _, route in routes})
-    # two running nodes have no route to each other
-    is_split = _are_apart([node for node in cluster.nodes if node.is_up])
+    is_split = _has_unconnected_running_nodes(cluster)
     consequence = "" if is_split else " The servers are connected now, but may not be after their next start."
     has_no_route = any(why_no_route_resolves(cluster, node) for node, _ in routes)
     finding = node_finding(
@@ -261,6 +276,19 @@ def _wrong_domain(
     )
     # it is the cause of the findings on missing routes, and on a nats.config that is not loaded (CF011)
     return replace(finding, explains=(*OF_MISSING_ROUTES, "CF011"))
+
+
+def _describe_domain_mistake(domain: str, stateful_set: StatefulSet) -> str:
+    """Say which part of a wrong ``SERVICE.NAMESPACE`` is wrong, such as "namespace dev instead of prod"."""
+    service, _, namespace = domain.partition(".")
+    if service == stateful_set.service_name:
+        return f"namespace {namespace} instead of {stateful_set.namespace}"
+    return f"Service {service} instead of {stateful_set.service_name}"
+
+
+def _has_unconnected_running_nodes(cluster: Cluster) -> bool:
+    """Tell whether two running nodes have no route to each other."""
+    return _are_apart([node for node in cluster.nodes if node.is_up])
 
 
 def _replace_domain(routes: list[tuple[Node, ConfiguredRoute]], wrong: str, right: str) -> Remedy:
@@ -309,10 +337,17 @@ def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
     if isinstance(service, Missing):
         yield Gap(None, service)
         return
-    if service.value.selects_pods:
-        return
+    if not service.value.selects_pods:
+        yield _no_names_finding(cluster, stateful_set, service.where, service_exists=service.value.exists)
+
+
+def _no_names_finding(cluster: Cluster, stateful_set: StatefulSet, where: str, *, service_exists: bool) -> Finding:
+    """Return the finding that the pods have no DNS names, because their Service is missing or does not select them.
+
+    ``where`` is the place at which the Service was looked up.
+    """
     name = stateful_set.service_name
-    if service.value.exists:
+    if service_exists:
         title = f"The spec.selector of Service {name} matches no pod of StatefulSet {stateful_set.name}"
         remedy = _correct_selector(stateful_set)
     else:
@@ -328,10 +363,10 @@ def service_gives_no_names(cluster: Cluster) -> Iterator[Finding | Gap]:
         f"{consequence}",
         subject=Subject("setting", f"{name}/selector"),
         nodes=[node.name for node in cluster.nodes],
-        evidence=EvidenceEntry(cluster.nodes[0].name, service.where, "a Service that selects the pods", "none"),
+        evidence=EvidenceEntry(cluster.nodes[0].name, where, "a Service that selects the pods", "none"),
         remedies=remedy,
     )
-    yield replace(finding, explains=OF_MISSING_ROUTES)
+    return replace(finding, explains=OF_MISSING_ROUTES)
 
 
 def _correct_selector(stateful_set: StatefulSet) -> Remedy:

@@ -12,6 +12,7 @@ from symphony_doctor.api import (
     Iterator,
     Kind,
     Missing,
+    Node,
     Reason,
     Remedy,
     RequestEffect,
@@ -61,15 +62,12 @@ def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
     for node in cluster.nodes:
         if node.name not in configs or not configs[node.name].value.seeds:
             continue
-        access = configs[node.name].value.access
-        is_installed = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
-        if access is None:
-            unknown_modes[node.name] = _MODE_IS_UNKNOWN
-        elif access.is_public and not is_installed:
-            unknown_modes[node.name] = _MAY_BE_A_COPY
+        access = _access_of_installed_file(node, configs[node.name].value.access)
+        if isinstance(access, Missing):
+            unknown_modes[node.name] = access
         elif access.is_public:
             readable_files[node.name] = access
-    # no option of the doctor would supply these, so they are not gaps of a node
+    # no option of the doctor would reveal these modes, so each reason is reported once, and not for each node
     yield from (Gap(None, missing) for missing in dict.fromkeys(unknown_modes.values()))
     if readable_files:
         yield node_finding(
@@ -82,6 +80,20 @@ def seeds_readable(cluster: Cluster) -> Iterator[Finding | Gap]:
             ),
             remedies=_restrict(readable_files),
         )
+
+
+def _access_of_installed_file(node: Node, access: FileAccess | None) -> FileAccess | Missing:
+    """Return who can read a node's symphony.config, or why the file that the doctor has read does not show that.
+
+    A publicly readable file proves nothing unless a unit, a process or a container uses its directory. The directory
+    may otherwise be a copy, which has other modes than the original.
+    """
+    if access is None:
+        return _MODE_IS_UNKNOWN
+    is_installed = isinstance(node.instance, Seen) or isinstance(node.pod, Seen)
+    if access.is_public and not is_installed:
+        return _MAY_BE_A_COPY
+    return access
 
 
 def _restrict(readable_files: dict[str, FileAccess]) -> Remedy:

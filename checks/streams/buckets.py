@@ -16,6 +16,7 @@ from symphony_doctor.api import (
     Risk,
     Seen,
     Severity,
+    Stream,
     StreamKey,
     Subject,
     check,
@@ -140,11 +141,14 @@ def _remedies(cluster: Cluster, node: str, buckets: tuple[str, ...]) -> tuple[Re
     if is_saved(cluster, streams):
         return restore, create
 
-    # without a known backup, creating comes first. Before it, offer to read the unread nodes with mirrors, to learn
-    # whether these can be rebuilt
+    # no backup is known to have the buckets, so creating them comes before the restore
+    return *_read_nodes_with_mirrors(cluster, mirrors), create, restore
+
+
+def _read_nodes_with_mirrors(cluster: Cluster, mirrors: list[Stream]) -> list[Remedy]:
+    """Return the commands that read the unread nodes with ``mirrors``, to learn whether the mirrors can be rebuilt."""
     mirror_nodes: set[str] = set()
     for mirror in mirrors:
         mirror_nodes |= mirror.listed_by | mirror.assigned
     read_configs = read_first(cluster, Kind.NATS_CONFIG, "whether their mirrors can be rebuilt", mirror_nodes)
-    runnable_reads = [remedy for remedy in read_configs if remedy.commands]
-    return *runnable_reads, create, restore
+    return [remedy for remedy in read_configs if remedy.commands]

@@ -125,7 +125,7 @@ def _unreachable_findings(cluster: Cluster, prediction: Prediction, restart_seco
         are_all_renamed = all(name in renamed_by_peer_name for name in replica_nodes)
         if are_all_renamed and on_any_disk.isdisjoint(streams):
             deleted += streams
-        # all stores were read, and one still has such a stream, which the server can serve under its former name
+        # a disk still has one of these streams. Its server can serve the stream again once it has its former name
         elif are_all_renamed and not unread(cluster, Kind.STORE):
             servers = [renamed_by_peer_name[name] for name in replica_nodes]
             yield _former_name_finding(replica_nodes, tuple(sorted(streams)), sorted(servers))
@@ -148,10 +148,7 @@ def _only_copy_finding(
     not read, the title only claims that the streams are placed there, and the remedy is to read it. Otherwise the
     remedy is to replace or start these nodes.
     """
-    # read the store of each replica node, because its disk may have been replaced. If one of them was renamed, any
-    # other server may have been too, so read all stores
-    is_any_renamed = any(name in renamed for name in replica_nodes)
-    nodes_to_read = [name for name in unread(cluster, Kind.STORE) if name in replica_nodes or is_any_renamed]
+    nodes_to_read = _stores_to_read(cluster, replica_nodes, renamed)
     if nodes_to_read:
         verb_phrase = f"{verb(len(streams), 'is', 'are')} placed"
         loss = f"that can lose {stream_names(streams)}"
@@ -172,6 +169,18 @@ def _only_copy_finding(
         remedies=remedies,
         claims=() if nodes_to_read else (claim_on(ClaimKind.ONLY_COPY, streams, replica_nodes),),
     )
+
+
+def _stores_to_read(
+    cluster: Cluster, replica_nodes: tuple[str, ...], renamed: Mapping[str, _RenamedServer]
+) -> list[str]:
+    """Return the nodes whose unread stores could show whether the streams on ``replica_nodes`` still exist.
+
+    These are the replica nodes themselves, because their disks may have been replaced. If one of them was renamed, any
+    other server may have been renamed too, so every unread store counts.
+    """
+    is_any_renamed = any(name in renamed for name in replica_nodes)
+    return [name for name in unread(cluster, Kind.STORE) if name in replica_nodes or is_any_renamed]
 
 
 def _former_name_finding(
@@ -346,37 +355,49 @@ def _unreachable_streams(
     """Return the streams whose complete copies are all on nodes that are down or no longer configured.
 
     Each key is the sorted names of the nodes with these copies. A stream is omitted if one of them is expected to
-    return: it went down less than ``restart_seconds`` ago, its StatefulSet is about to create its pod, or the whole
-    cluster is stopped.
+    return, such as a node that went down less than ``restart_seconds`` ago.
     """
-    configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
-    # a peer counts as removed only if all server names are known: a node without one could be that peer
-    are_all_names_known = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
-    # nor if the routes, which name the other nodes, are unknown
-    are_nodes_known = are_all_names_known and any(map(_shows_other_nodes, cluster.nodes))
     down_name_by_peer = {prediction.peer(node.name): node.name for node in cluster.nodes if node.is_down}
-    is_cluster_stopped = not any(node.is_up for node in cluster.nodes)
     returning_peers = {
         peer
         for peer, name in down_name_by_peer.items()
-        if prediction.is_restarting(name, restart_seconds)
-        or is_cluster_stopped
-        or returns_with_its_data(cluster, node_of(cluster, name))
+        if _is_expected_back(cluster, prediction, name, restart_seconds)
     }
-    # a pending rename has a separate finding
+    lost_peers = (down_name_by_peer.keys() | _removed_peers(cluster, prediction)) - returning_peers
+    # the streams of a node that is about to be renamed have a separate finding
     streams_of_renamed = set(chain.from_iterable(prediction.renamed.values()))
-
-    def is_unreachable(peer: str) -> bool:
-        is_removed = are_nodes_known and peer not in configured_peers
-        return is_removed or peer in down_name_by_peer
 
     streams_by_replica_nodes: dict[tuple[str, ...], list[StreamKey]] = {}
     # `copies` has for each stream the ids of the peers with a complete copy
     for key, peers in prediction.copies.items():
-        are_all_unreachable = peers and all(is_unreachable(peer) for peer in peers)
-        is_expected_back = peers & returning_peers
-        if not are_all_unreachable or is_expected_back or key in streams_of_renamed:
-            continue
-        replica_nodes = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
-        streams_by_replica_nodes.setdefault(replica_nodes, []).append(key)
+        if peers and peers <= lost_peers and key not in streams_of_renamed:
+            replica_nodes = tuple(sorted(down_name_by_peer.get(peer) or prediction.peer_name(peer) for peer in peers))
+            streams_by_replica_nodes.setdefault(replica_nodes, []).append(key)
     return streams_by_replica_nodes
+
+
+def _is_expected_back(cluster: Cluster, prediction: Prediction, name: str, restart_seconds: int) -> bool:
+    """Tell whether a node that is down is expected to return with its data.
+
+    It is if it went down less than ``restart_seconds`` ago, if the whole cluster is stopped, or if its StatefulSet is
+    about to create its pod.
+    """
+    is_cluster_stopped = not any(node.is_up for node in cluster.nodes)
+    return (
+        prediction.is_restarting(name, restart_seconds)
+        or is_cluster_stopped
+        or returns_with_its_data(cluster, node_of(cluster, name))
+    )
+
+
+def _removed_peers(cluster: Cluster, prediction: Prediction) -> set[str]:
+    """Return the ids of the peers that have a copy of a stream, but are none of the cluster's nodes.
+
+    Return none unless all nodes are known, with their server names. A node whose name is unknown could be such a peer,
+    and without the routes, further nodes could exist.
+    """
+    are_all_names_known = all(isinstance(node.server_name, Seen) for node in cluster.nodes)
+    if not are_all_names_known or not any(map(_shows_other_nodes, cluster.nodes)):
+        return set()
+    configured_peers = {prediction.peer(node.name) for node in cluster.nodes}
+    return set(chain.from_iterable(prediction.copies.values())) - configured_peers

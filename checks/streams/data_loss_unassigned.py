@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec.structs import replace
 from symphony_doctor.api import (
     NEW_META_GROUP,
@@ -159,16 +161,20 @@ def _nodes_to_read(cluster: Cluster, names: tuple[str, ...], streams: tuple[Stre
     """
     if any(meta_leader(node_of(cluster, name)) for name in names):
         return ()
-    meta_states = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
-    has_assignments = any(isinstance(meta, Seen) and meta.value.assignments for meta in meta_states)
-    # only a meta group creates replicated streams, and the unread nodes may still have its state
-    if _is_any_replicated(cluster, streams) and not has_assignments:
+    # only a meta group creates replicated streams. If no store that was read has its state, an unread one may have it
+    if _is_any_replicated(cluster, streams) and not _has_stored_assignments(cluster):
         return unread(cluster, Kind.STORE)
     is_any_account_known = any(cluster.account(key.account) for key in streams)
     if is_any_account_known:
         return ()
     # a server keeps the streams of an account that it does not know
     return tuple(name for name in unread(cluster, Kind.ACCOUNTS) if name in names)
+
+
+def _has_stored_assignments(cluster: Cluster) -> bool:
+    """Tell whether any store that was read contains a state of the meta group with stream assignments."""
+    meta_states = (node.store.value.meta for node in cluster.nodes if isinstance(node.store, Seen))
+    return any(isinstance(meta, Seen) and meta.value.assignments for meta in meta_states)
 
 
 def _is_any_replicated(cluster: Cluster, streams: tuple[StreamKey, ...]) -> bool:
@@ -189,12 +195,10 @@ def _saving_remedies(
     If the nodes have different NATS operators, the cluster keeps that of ``main_nodes``. The accounts of
     ``foreign_nodes`` will then not exist. Both are empty if all nodes agree. The first case that applies decides:
 
-    1. system_account was changed: restore it. If the files are right, give them the meta group of the previous one.
+    1. system_account was changed: repair that change.
     2. Only foreign nodes have the streams: give them the identity of the main nodes.
     3. Foreign nodes and one main node have streams, and `join` can be used: keep the data of that node.
-    4. A node would not start with JetStream: correct its nats.config first.
-    5. A stream is replicated: `fix` keeps its files, and restores them.
-    6. Otherwise: the same, or `join` for a single instance. The printed steps back up the streams and restore them.
+    4. Otherwise: copy the streams, and restore them into the cluster.
     """
     system_account_remedies = _system_account_remedies(cluster, names)
     if system_account_remedies:
@@ -209,22 +213,39 @@ def _saving_remedies(
         if join is not None:
             return (join,)
         if is_new_cluster:
-            # from here on, save only the streams of the identity that is kept
-            main_streams = held_by(cluster, *main_nodes_with_streams)
-            names = main_nodes_with_streams
-            streams = tuple(key for key in streams if key in main_streams)
+            # save only the streams of the identity that is kept
+            on_main_nodes = held_by(cluster, *main_nodes_with_streams)
+            main_streams = tuple(key for key in streams if key in on_main_nodes)
+            return _copy_and_restore(cluster, main_nodes_with_streams, main_streams, foreign_nodes, is_new_cluster=True)
+    return _copy_and_restore(cluster, names, streams, foreign_nodes, is_new_cluster=is_new_cluster)
+
+
+def _copy_and_restore(
+    cluster: Cluster,
+    names: tuple[str, ...],
+    streams: tuple[StreamKey, ...],
+    foreign_nodes: tuple[str, ...],
+    *,
+    is_new_cluster: bool,
+) -> tuple[Remedy, ...]:
+    """Return the remedies that copy the unassigned ``streams`` on the nodes ``names``, and restore them afterwards.
+
+    There are two ways. With ``adopt``, `fix` keeps the files of the streams. With a backup, the operator follows
+    printed steps that start the server alone. If a node would not start with JetStream, its nats.config comes first.
+
+    ``foreign_nodes`` have another NATS operator than the cluster. A new cluster is one without any streams.
+    """
     config_correction = prepare_start(cluster, names)
     if config_correction:
         return (config_correction,)
-    # `adopt` is the remedy with which `fix` keeps the files of the streams, and restores them
     if _is_any_replicated(cluster, streams):
         # a server that runs alone does not load replicated streams, so it cannot back them up
         return (adopt(names, streams),)
     backup = _backup_remedy(cluster, names, streams, is_new_cluster=is_new_cluster)
-    # `adopt` is not offered if the backup has its own action, `join`. Nor is it with foreign nodes, because only the
-    # printed steps give them the identity too
-    if backup.action or foreign_nodes:
-        return (backup,)
+    if backup.action:
+        return (backup,)  # `fix` can execute this remedy through `join`, so `adopt` is not needed
+    if foreign_nodes:
+        return (backup,)  # only the printed steps also give the foreign nodes the cluster's identity
     return (adopt(names, streams), backup)
 
 
@@ -277,13 +298,8 @@ def _backup_remedy(
 
     ``names`` are these nodes. ``is_new_cluster`` means that the meta group has no streams yet.
     """
-    streams_by_node = {}
-    for name in names:
-        on_disk = held_by(cluster, name)
-        node_streams = tuple(key for key in streams if key in on_disk)
-        if node_streams:
-            streams_by_node[name] = node_streams
-    # the node with the most streams comes first: of equally long copies, its copy is restored
+    streams_by_node = _streams_on_each_disk(cluster, names, streams)
+    # the node with the most streams comes first. If two nodes have equally long copies, the first one's is restored
     source_nodes = sorted(streams_by_node, key=lambda name: (-len(streams_by_node[name]), name))
     remedy = back_up_and_restore(cluster, {name: streams_by_node[name] for name in source_nodes}, is_new=is_new_cluster)
     is_instance_becoming_cluster = is_new_cluster and len(source_nodes) == 1 and cluster.size > 1
@@ -291,6 +307,19 @@ def _backup_remedy(
         # the doctor can do it without a backup, as `symphony-doctor join` does
         return replace(remedy, action="cluster.join", parameters=(("primary", source_nodes[0]),))
     return remedy
+
+
+def _streams_on_each_disk(
+    cluster: Cluster, names: tuple[str, ...], streams: tuple[StreamKey, ...]
+) -> dict[str, tuple[StreamKey, ...]]:
+    """Return which of ``streams`` each of the nodes ``names`` stores. A node that stores none is left out."""
+    streams_by_node = {}
+    for name in names:
+        on_disk = held_by(cluster, name)
+        node_streams = tuple(key for key in streams if key in on_disk)
+        if node_streams:
+            streams_by_node[name] = node_streams
+    return streams_by_node
 
 
 @check(
@@ -320,15 +349,7 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
     Verify: the streams are restored, and `nats stream ls -a` lists them.
     """
     logs = yield from require(cluster, lambda node: node.log)
-    # two kinds of streams are not reported here. First, those that exist again
-    not_reported = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
-    # second, those of which the doctor has a copy: DL009 reports them
-    not_reported.update(distinct_streams(lost_streams(cluster).values()))
-    node_events: list[tuple[str, LogEvent]] = []
-    for name, node_logs in sorted(logs.items()):
-        for log in node_logs.value:
-            deletions = _deletions(node_of(cluster, name), log)
-            node_events += [(name, event) for event in deletions if logged_stream(event.about) not in not_reported]
+    node_events = _unrecovered_deletions(cluster, logs)
     if not node_events:
         return
     nodes = tuple(dict.fromkeys(name for name, _ in node_events))
@@ -343,6 +364,21 @@ def streams_deleted(cluster: Cluster) -> Iterator[Finding | Gap]:
         evidence=logged_lines(node_events[:MAX_EVIDENCE], "the stream is kept"),
         remedies=_deleted_remedies(cluster, deleted),
     )
+
+
+def _unrecovered_deletions(cluster: Cluster, logs: Mapping[str, Seen[tuple[Log, ...]]]) -> list[tuple[str, LogEvent]]:
+    """Return the deletions of streams and consumers that the logs show, each with the name of its node.
+
+    Streams that exist again are left out. So are those of which the doctor has a copy, because DL009 reports them.
+    """
+    not_reported = {StreamKey(stream.account, stream.name) for stream in cluster.streams}
+    not_reported.update(distinct_streams(lost_streams(cluster).values()))
+    node_events: list[tuple[str, LogEvent]] = []
+    for name, node_logs in sorted(logs.items()):
+        for log in node_logs.value:
+            deletions = _deletions(node_of(cluster, name), log)
+            node_events += [(name, event) for event in deletions if logged_stream(event.about) not in not_reported]
+    return node_events
 
 
 def _count_deleted(deleted: set[str]) -> str:

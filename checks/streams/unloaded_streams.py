@@ -75,10 +75,7 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
     Verify: `nats stream info STREAM` shows a leader and current replicas.
     """
     yield from gaps_of(cluster, Kind.HEALTH)
-    nodes_by_stream: dict[tuple[str, str], list[Node]] = {}
-    for node in cluster.nodes:
-        for key in unloaded_streams(node):
-            nodes_by_stream.setdefault(key, []).append(node)
+    nodes_by_stream = _nodes_by_unloaded_stream(cluster)
     if not nodes_by_stream:
         return
     # a server that has just started may still be electing leaders, so nothing is proven yet
@@ -95,13 +92,26 @@ def stream_not_loaded(cluster: Cluster, *, settling_seconds: int = 10) -> Iterat
             failure = _load_failure(node, account, name, health_reasons[node.name][account, name])
             if failure:
                 failures[node.name] = failure
-        stream = cluster.stream(account, name)
-        is_loaded_elsewhere = stream is not None and bool(stream.listed_by)
+
         is_refused_for_limit = any(_LACK_OF_ROOM in failure.actual for failure in failures.values())
         # JS003 reports a single replica that is missing for another reason
-        if is_refused_for_limit or not is_loaded_elsewhere:
+        if is_refused_for_limit or not _is_loaded_anywhere(cluster, account, name):
             node_names = [node.name for node in nodes]
             yield _finding(cluster, Subject("stream", name, account), node_names, failures)
+
+
+def _nodes_by_unloaded_stream(cluster: Cluster) -> dict[tuple[str, str], list[Node]]:
+    """Return the nodes that have not loaded an assigned stream, by the account and the name of that stream."""
+    nodes_by_stream: dict[tuple[str, str], list[Node]] = {}
+    for node in cluster.nodes:
+        for key in unloaded_streams(node):
+            nodes_by_stream.setdefault(key, []).append(node)
+    return nodes_by_stream
+
+
+def _is_loaded_anywhere(cluster: Cluster, account: str, name: str) -> bool:
+    stream = cluster.stream(account, name)
+    return stream is not None and bool(stream.listed_by)
 
 
 def _load_failure(node: Node, account: str, stream: str, health_reason: str) -> EvidenceEntry | None:
