@@ -166,22 +166,13 @@ def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: Sc
     """Return the nodes of the cluster, including the hosts whose nats.config could not be read.
 
     Such a host belongs to the node that other evidence shows at its address. If there is none, it is a further node,
-    unless it was only presumed to be one and nothing ties it to this cluster.
-
-    A host is presumed if nothing but a route names it as a node's host. It is tied to this cluster if its store shares
-    a peer of the meta group with the stores of the other nodes.
+    provided that it belongs to this cluster.
     """
     unread_hosts = [node for node in files if is_unread_host(node)]
     read_nodes = [node for node in files if not is_unread_host(node)]
     members, routes, duplicate_messages = _match_files_and_servers(read_nodes, evidence, scope)
     members, unmatched_hosts = with_unread_hosts(members, routes, unread_hosts)
-    # a route may name a host that is not a node's, but its store then has other peers
-    _, cluster_peers = stored_peers(node for node in files if not node.is_presumed)
-    further_nodes = []
-    for host in unmatched_hosts:
-        _, peers_of_host = stored_peers((host,))
-        if not host.is_presumed or cluster_peers & peers_of_host:
-            further_nodes.append(host)
+    further_nodes = _hosts_in_this_cluster(unmatched_hosts, files)
     if further_nodes:
         # more nodes can change all matches, so begin again
         members, routes, duplicate_messages = _match_files_and_servers([*read_nodes, *further_nodes], evidence, scope)
@@ -189,6 +180,21 @@ def _identify_nodes(files: list[NodeFiles], evidence: _ServerEvidence, scope: Sc
         matched_hosts = (host for host in unread_hosts if host not in unmatched_hosts)
         members, _ = with_unread_hosts(members, routes, matched_hosts)
     return _Membership(members, routes, duplicate_messages)
+
+
+def _hosts_in_this_cluster(hosts: Iterable[NodeFiles], all_files: list[NodeFiles]) -> list[NodeFiles]:
+    """Return those of ``hosts`` that count as nodes of this cluster.
+
+    A host is only presumed to be a node if nothing but a route names it, and a route can be wrong. Such a host counts
+    only if its store shares a peer of the meta group with the stores of the certain nodes. Every other host counts.
+    """
+    _, cluster_peers = stored_peers(node for node in all_files if not node.is_presumed)
+    nodes = []
+    for host in hosts:
+        _, peers_of_host = stored_peers((host,))
+        if not host.is_presumed or cluster_peers & peers_of_host:
+            nodes.append(host)
+    return nodes
 
 
 def _match_files_and_servers(files: list[NodeFiles], evidence: _ServerEvidence, scope: Scope) -> _Membership:

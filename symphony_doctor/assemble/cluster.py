@@ -287,17 +287,33 @@ def _symphony_account(nodes: tuple[Node, ...], streams: tuple[Stream, ...]) -> s
     It is the owner of most system buckets. Without buckets, it is the account beside the system account that most
     nats.config files preload. If they preload none, as after `nsc generate config`, symphony.config decides.
     """
-    bucket_owners = Counter(
+    counts = _count_bucket_owners(streams) or _count_preloaded_accounts(nodes) or _count_configured_accounts(nodes)
+    return min(counts, key=lambda account: (-counts[account], account), default=None)
+
+
+def _count_bucket_owners(streams: tuple[Stream, ...]) -> Counter[str]:
+    """Count the system buckets of each account. Mirrors of them, which have the same names, do not count."""
+    return Counter(
         stream.account for stream in streams if stream.name in SYSTEM_BUCKETS and stream.config.mirror is None
     )
-    preloaded: Counter[str] = Counter()
-    in_symphony_config: Counter[str] = Counter()
+
+
+def _count_preloaded_accounts(nodes: tuple[Node, ...]) -> Counter[str]:
+    """Count how many nats.config files preload each account, other than the system account."""
+    counts: Counter[str] = Counter()
     for node in nodes:
         system_accounts = _system_accounts_of(node)
-        preloaded.update(entry.account for entry in items_of(node.preload) if entry.account not in system_accounts)
+        counts.update(entry.account for entry in items_of(node.preload) if entry.account not in system_accounts)
+    return counts
+
+
+def _count_configured_accounts(nodes: tuple[Node, ...]) -> Counter[str]:
+    """Count the JWTs of each account in the symphony.config files, other than those of the system account."""
+    counts: Counter[str] = Counter()
+    for node in nodes:
         if isinstance(node.symphony_config, Seen):
+            system_accounts = _system_accounts_of(node)
             for token in node.symphony_config.value.tokens:
                 if token.value.kind == "account" and token.value.subject not in system_accounts:
-                    in_symphony_config[token.value.subject] += 1
-    counts = bucket_owners or preloaded or in_symphony_config
-    return min(counts, key=lambda account: (-counts[account], account), default=None)
+                    counts[token.value.subject] += 1
+    return counts

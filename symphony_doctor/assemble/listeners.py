@@ -37,21 +37,33 @@ def listeners_of(node: Node, server_name: Evidence[str], routes: RouteMap) -> Ev
 
 def _hosts(node: Node, routes: RouteMap) -> set[str]:
     """Return, in lower case, every host that a node listens on or advertises, or through which it is reached."""
-    addresses = [address for address, name in routes.targets.items() if name == node.name]
-    if node.client_url is not None:
-        addresses.append(node.client_url)
+    valid_addresses = filter(None, map(host_port, _addresses_of(node, routes)))
+    hosts = [*_listening_hosts(node), *(host for host, _ in valid_addresses)]
+    return {host.lower() for host in hosts if host}
+
+
+def _listening_hosts(node: Node) -> list[str | None]:
+    """Return the hosts that a node listens on, according to its nats.config and to its running server."""
     hosts: list[str | None] = []
     if isinstance(node.nats_config, Seen):
         config = node.nats_config.value
         route_listener = config.cluster.listen if config.cluster is not None else None
         hosts += [listen.host for listen in (config.client, config.websocket, route_listener) if listen]
-        if config.cluster is not None and config.cluster.advertise:
-            addresses.append(config.cluster.advertise.value)
     if isinstance(node.server, Seen):
         hosts += [node.server.value.client_host, node.server.value.cluster_host]
-    valid_addresses = filter(None, map(host_port, addresses))
-    hosts += [host for host, _ in valid_addresses]
-    return {host.lower() for host in hosts if host}
+    return hosts
+
+
+def _addresses_of(node: Node, routes: RouteMap) -> list[str]:
+    """Return the addresses that lead to a node: those in routes, the doctor's own, and the one that it advertises."""
+    addresses = [address for address, name in routes.targets.items() if name == node.name]
+    if node.client_url is not None:
+        addresses.append(node.client_url)
+    if isinstance(node.nats_config, Seen):
+        cluster_block = node.nats_config.value.cluster
+        if cluster_block is not None and cluster_block.advertise:
+            addresses.append(cluster_block.advertise.value)
+    return addresses
 
 
 def _ui_port(node: Node) -> Evidence[int]:

@@ -119,9 +119,7 @@ def _traceback_paragraphs(error: BaseException, registries: Sequence[Secrets], s
         yield from _traceback_paragraphs(cause, registries, shown_ids)
         yield "\nThis error led to the next one:\n\n"
     yield "Traceback (most recent call last):\n"
-    frames = "".join(traceback.format_tb(error.__traceback__))
-    home = os.environ.get("HOME", "/").rstrip("/")
-    yield frames.replace(f'"{home}/', '"~/') if home else frames
+    yield _frames_without_home(error)
     message = _message(error, registries)
     yield f"{type(error).__name__}: {message}\n" if message else f"{type(error).__name__}\n"
     if isinstance(error, BaseExceptionGroup):
@@ -129,6 +127,13 @@ def _traceback_paragraphs(error: BaseException, registries: Sequence[Secrets], s
             if id(member) not in shown_ids:
                 yield "\nOne of the errors of this group:\n\n"
                 yield from _traceback_paragraphs(member, registries, shown_ids)
+
+
+def _frames_without_home(error: BaseException) -> str:
+    """Return the stack frames of an error as text, with ``~`` in place of the user's home directory."""
+    frames = "".join(traceback.format_tb(error.__traceback__))
+    home = os.environ.get("HOME", "/").rstrip("/")
+    return frames.replace(f'"{home}/', '"~/') if home else frames
 
 
 def _message(error: BaseException, registries: Sequence[Secrets]) -> str:

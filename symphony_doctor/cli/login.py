@@ -69,30 +69,47 @@ def log_in(options: LoginOptions, environment: Mapping[str, str], *, named: bool
     if options.servers and not servers:
         raise UsageError("--server is empty; check for an unset shell variable")
     tls = _tls_of(options)
-    credentials = _credentials_of(options)
-    notices: list[str] = []
-    # a context is a saved set of servers and credentials of the `nats` command. One that --context names supplies the
-    # credentials. Without it, the NATS_* variables or the default context fill only the gaps, with a notice
+    given = Login(servers, _credentials_of(options), tls, ())
     if options.context is not None:
-        context = nats_context(options.context, environment, options.place("context"))
-        servers = servers or _addresses(context.servers, f"--context {options.context}")
-        credentials = (context.credentials,) if context.credentials else ()
+        login = _with_named_context(given, options.context, environment, options.place("context"))
     else:
-        context_name = _implicit_context(environment, has_nodes=named, has_servers=bool(servers))
-        defaults = read_nats_environment(environment, context_name, who_is_given=bool(credentials))
-        context = defaults.context
-        if not servers and not named and context.servers:
-            servers = _addresses(context.servers, defaults.servers_from)
-            addresses = ", ".join(server.text for server in servers)
-            notices.append(f"using the servers of {defaults.servers_from}: {addresses}")
-        has_cluster = bool(servers) or named
-        if has_cluster and not credentials and context.credentials is not None:
-            credentials = (context.credentials,)
-            notices.append(f"using the credentials of {defaults.credentials_from}: {context.credentials.label}")
-    # the TLS files in the options win over those of the context
-    tls = tls.over(context.tls)
-    credentials = tuple(replace(user, tls=tls) for user in credentials)
-    return Login(servers, credentials, tls, (*notices, *exposure_warnings(credentials)))
+        login = _with_defaults(given, environment, has_nodes=named)
+    credentials = tuple(replace(user, tls=login.tls) for user in login.credentials)
+    return Login(login.servers, credentials, login.tls, (*login.notices, *exposure_warnings(credentials)))
+
+
+def _with_named_context(given: Login, name: str, environment: Mapping[str, str], place: str) -> Login:
+    """Complete a login from the context that --context names, a saved connection of the `nats` command.
+
+    The context supplies the credentials. Servers and TLS files in the options win over those of the context.
+    ``place`` says where the name was given, for error messages.
+    """
+    context = nats_context(name, environment, place)
+    servers = given.servers or _addresses(context.servers, f"--context {name}")
+    credentials = (context.credentials,) if context.credentials else ()
+    return Login(servers, credentials, given.tls.over(context.tls), ())
+
+
+def _with_defaults(given: Login, environment: Mapping[str, str], *, has_nodes: bool) -> Login:
+    """Fill what a login lacks from the NATS_* variables or the default context of the `nats` command, with notices.
+
+    If nodes are known, the default servers are not used, because they may belong to another cluster.
+    """
+    servers = given.servers
+    credentials = given.credentials
+    notices: list[str] = []
+    context_name = _implicit_context(environment, has_nodes=has_nodes, has_servers=bool(servers))
+    defaults = read_nats_environment(environment, context_name, who_is_given=bool(credentials))
+    context = defaults.context
+    if not servers and not has_nodes and context.servers:
+        servers = _addresses(context.servers, defaults.servers_from)
+        addresses = ", ".join(server.text for server in servers)
+        notices.append(f"using the servers of {defaults.servers_from}: {addresses}")
+    has_cluster = bool(servers) or has_nodes
+    if has_cluster and not credentials and context.credentials is not None:
+        credentials = (context.credentials,)
+        notices.append(f"using the credentials of {defaults.credentials_from}: {context.credentials.label}")
+    return Login(servers, credentials, given.tls.over(context.tls), tuple(notices))
 
 
 def _tls_of(options: LoginOptions) -> Tls:

@@ -94,8 +94,7 @@ def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool =
     slow_reads = SlowReads(lambda line: print_notices([printable(line)])) if is_for_change else None
     _check_offline(target)
     public_urls = tuple(dict.fromkeys(map(public_address, target.urls)))
-    # the addresses in a bundle belong to another network, so connect only if servers or credentials are given
-    offline = target.offline or bool(target.bundles and not target.login.is_any)
+    offline = _stays_offline(target)
     inventory = load_inventory(target.inventory, target.profile, none=target.no_inventory)
 
     # find the nodes: those that are named, those that the options search for, or else those on this machine
@@ -158,6 +157,15 @@ def request_of(target: Target, *, is_for_change: bool = False, tries_ssh: bool =
         # whether the user chose the cluster, so that it was not merely discovered
         is_named=is_selected or target.inventory is not None or target.profile is not None,
     )
+
+
+def _stays_offline(target: Target) -> bool:
+    """Tell whether a run must not connect to any server.
+
+    Besides --offline, that holds for bundles, whose addresses belong to another network, unless the user also gives
+    servers or credentials.
+    """
+    return target.offline or bool(target.bundles and not target.login.is_any)
 
 
 def _check_offline(target: Target) -> None:

@@ -65,34 +65,44 @@ def command(
     lifetime = expires or (_REPAIR_LIFETIME_SECONDS if repair else None)
     publish, subscribe = (REPAIR_SUBJECTS, (">",)) if repair else (READ_SUBJECTS, ("_INBOX.>",))
     user = make_user(signer.account, signer.seed, publish, subscribe, now, lifetime)
-    try:
-        with replace_file(path) as file:
-            file.write(credentials_file(user.jwt, user.seed).encode())
-    except OSError as error:
-        raise UsageError(f"cannot write {path}: {os_error_message(error)}") from None
-    expiry = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
-    purpose = "for repairs" if repair else "read-only"
-    click.echo(printable(f"Wrote {path}: system account, {purpose}, {expiry}."))
+    _write_file(path, credentials_file(user.jwt, user.seed))
+    _report_file(path, now, lifetime, is_for_repairs=repair)
     # this command may have changed the cluster, so suggest a diagnosis
     if session.locks.has_changed:
         session.dialogue.tell(f"Next: {diagnosis(session)}")
     return 0
 
 
+def _write_file(path: Path, text: str) -> None:
+    try:
+        with replace_file(path) as file:
+            file.write(text.encode())
+    except OSError as error:
+        raise UsageError(f"cannot write {path}: {os_error_message(error)}") from None
+
+
+def _report_file(path: Path, now: float, lifetime: float | None, *, is_for_repairs: bool) -> None:
+    expiry = time.strftime("expires %Y-%m-%d %H:%M UTC", time.gmtime(now + lifetime)) if lifetime else "does not expire"
+    purpose = "for repairs" if is_for_repairs else "read-only"
+    click.echo(printable(f"Wrote {path}: system account, {purpose}, {expiry}."))
+
+
 def _check_output(path: Path, *, force: bool) -> None:
     """Raise ``UsageError`` before anything is changed, if the file cannot or must not be written."""
-    from symphony_doctor.formats.nats.seeds import USER_NAME
-    from symphony_doctor.sources.nats.credentials import creds_file
-
     if path.is_symlink() or (path.exists() and not path.is_file()):
         raise UsageError(f"--output: {path} is not a regular file")
     check_writable(path)
-    if force or not path.exists():
-        return
+    if not force and path.exists() and not _is_written_by_doctor(path):
+        raise UsageError(f"{path} exists, and the doctor did not write it. Use --force to replace it, or --output FILE")
+
+
+def _is_written_by_doctor(path: Path) -> bool:
+    """Tell whether a file contains credentials with the user name that the doctor gives to its users."""
+    from symphony_doctor.formats.nats.seeds import USER_NAME
+    from symphony_doctor.sources.nats.credentials import creds_file
+
     try:
         claims = creds_file(path).claims
     except InputError:
-        claims = None
-    is_written_by_doctor = claims is not None and claims.name == USER_NAME
-    if not is_written_by_doctor:
-        raise UsageError(f"{path} exists, and the doctor did not write it. Use --force to replace it, or --output FILE")
+        return False
+    return claims is not None and claims.name == USER_NAME

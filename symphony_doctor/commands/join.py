@@ -172,12 +172,10 @@ class _SystemAccess(Struct, frozen=True):
         ``hosts`` are the values of ``--address``, by node. ``is_replacement`` is true for ``join --replace``.
         """
         from symphony_doctor.workflows.join.run import Mode
-        from symphony_doctor.workflows.join.survey import has_unfinished_key, require_key_plan
+        from symphony_doctor.workflows.join.survey import require_key_plan
 
         users = self._available_users()
-        # `nodes.user` is made from a seed in the nodes' files. It does not count if adding its key was left unfinished
-        has_only_seed_user = users == [self.nodes.user]
-        lacks_key = not users or (has_only_seed_user and has_unfinished_key(self.session))
+        lacks_key = self._lacks_signing_key(users)
         is_dry_run_of_running_nodes = mode is Mode.DRY_RUN and self.nodes.is_up
         if lacks_key:
             if is_replacement and self.request.uses_seeds:
@@ -189,13 +187,26 @@ class _SystemAccess(Struct, frozen=True):
             elif is_dry_run_of_running_nodes and self.request.uses_seeds:
                 # changes nothing; it only raises if the key could not be added
                 run_interruptible(require_key_plan(self.nodes.shells[0], self.session))
-        # without --creds, --config-only and a dry run of nodes that are down need no server
+        # without --creds, no server is contacted for --config-only, or for a dry run of nodes that are down
         needs_servers = bool(self.named_users) or mode in {Mode.JOIN, Mode.UNDO} or is_dry_run_of_running_nodes
         if users and needs_servers:
-            best_user = users[0]
-            self.session.read_from(replace(self.request, credentials=best_user, tls=self.nodes.tls))
-            if best_user in self.login.credentials:
-                print_notices(self.login.notices)
+            self._read_as(users[0])
+
+    def _lacks_signing_key(self, users: list[Credentials]) -> bool:
+        """Tell whether the system account needs a signing key, because none of the available ``users`` counts.
+
+        The user that is made from a seed in the nodes' files does not count if adding its key was left unfinished.
+        """
+        from symphony_doctor.workflows.join.survey import has_unfinished_key
+
+        has_only_seed_user = users == [self.nodes.user]
+        return not users or (has_only_seed_user and has_unfinished_key(self.session))
+
+    def _read_as(self, user: Credentials) -> None:
+        """Let the session read the servers as ``user``, and print the notices of the login if the user is from it."""
+        self.session.read_from(replace(self.request, credentials=user, tls=self.nodes.tls))
+        if user in self.login.credentials:
+            print_notices(self.login.notices)
 
     def _available_users(self) -> list[Credentials]:
         """Return the users that can log in without a new signing key, the best first.
@@ -249,34 +260,44 @@ def _shells(
 ) -> list[NodeShell]:
     """Return a shell for each node of the join: the primary, the peers that ``--ssh`` finds, and the other arguments.
 
-    The peers exclude the ``replaced`` nodes. Raises ``UsageError`` if two arguments name the same directory.
-
-    The first argument is the primary. A shell runs commands on one node, and knows how to control its service.
+    The first argument is the primary. A shell runs commands on one node, and knows how to control its service. The
+    peers exclude the ``replaced`` nodes. Raises ``UsageError`` if two arguments name the same directory.
     """
-    from symphony_doctor.operations.shell import NodeShell
     from symphony_doctor.workflows.join.survey import unnamed_peers
-
-    def shell_for(node: NodeDirectory, inventory_service: str | None = None) -> NodeShell:
-        default_name = node.host.host if node.host else node.directory.name
-        name = node.name or default_name or node.place
-        # the empty name stands for a --service option that applies to all nodes
-        default_service = options.services.get("", "")
-        service = options.services.get(name) or inventory_service or default_service
-        return NodeShell(name, node, dict(os.environ), service)
 
     nodes_with_services = [named_node(inventory, argument, sudo=target.sudo) for argument in node_arguments]
     # search the hosts that were named without a directory
     nodes = located(tuple(node for node, _ in nodes_with_services), seconds=target.seconds)
     if len({node.identity for node in nodes}) < len(node_arguments):
         raise UsageError("two nodes have the same directory")
-    shells = [shell_for(node, service) for node, (_, service) in zip(nodes, nodes_with_services, strict=True)]
+    shells = [_shell_for(node, options, service) for node, (_, service) in zip(nodes, nodes_with_services, strict=True)]
     if target.ssh is None:
         return shells
     primary, *others = shells
     # only the primary's routes count: those of a new node lead to another cluster
-    _, *peers = with_peers((primary.place,), (), target.ssh, sudo=target.sudo, seconds=target.seconds)
-    print_notices(printable(f"--ssh: {peer.failure.why}") for peer in peers if peer.failure)
-    readable_peers = [shell_for(peer) for peer in peers if not peer.failure]
+    peers = [_shell_for(peer, options) for peer in _readable_peers(primary.place, target.ssh, target)]
     # keep the peers that no argument names, and that are not being replaced
-    further_peers = run_interruptible(unnamed_peers(readable_peers, shells, replaced))
+    further_peers = run_interruptible(unnamed_peers(peers, shells, replaced))
     return [primary, *further_peers, *others]
+
+
+def _shell_for(node: NodeDirectory, options: RepairOptions, inventory_service: str | None = None) -> NodeShell:
+    """Return the shell that runs commands on a node and controls its service.
+
+    The service is the one that --service gives for this node, else the inventory's, else the one for all nodes.
+    """
+    from symphony_doctor.operations.shell import NodeShell
+
+    default_name = node.host.host if node.host else node.directory.name
+    name = node.name or default_name or node.place
+    # the empty name stands for a --service option that applies to all nodes
+    default_service = options.services.get("", "")
+    service = options.services.get(name) or inventory_service or default_service
+    return NodeShell(name, node, dict(os.environ), service)
+
+
+def _readable_peers(node: NodeDirectory, ssh_user: str, target: Target) -> list[NodeDirectory]:
+    """Return the nodes that the routes of ``node`` lead to and that SSH can read. Print a notice for each other one."""
+    _, *peers = with_peers((node,), (), ssh_user, sudo=target.sudo, seconds=target.seconds)
+    print_notices(printable(f"--ssh: {peer.failure.why}") for peer in peers if peer.failure)
+    return [peer for peer in peers if not peer.failure]

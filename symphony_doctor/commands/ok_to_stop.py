@@ -54,12 +54,10 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     request = request_of(target)
     secrets = new_secrets()
     cluster = run_interruptible(observe(request, secrets))
-    if unknown_names := [name for name in names if cluster.node(name) is None]:
-        nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
-        raise UsageError(f"The cluster has no node {unknown_names[0]}. Its nodes: {nodes}")
+    _require_nodes(cluster, names)
     decision = stopping(cluster, names)
-    # a restart can give the lead to a replica that lacks messages. Replicas are doubtful if they seem to differ in the
-    # only sample, and a second sample decides that
+    # a restart can make a replica that lacks messages the leader. If replicas seem to differ ("doubtful"), only a
+    # second sample shows whether they really do
     needs_second_sample = decision.needs_second_sample or Copies(cluster).doubtful
     if needs_second_sample and request.is_live:
         resampled_cluster = run_interruptible(sampled_again(cluster, partial(observe, request, secrets)))
@@ -73,6 +71,13 @@ def command(target: Target, names: tuple[str, ...], *, is_json: bool) -> int:
     if not decision.is_safe:
         return NO
     return UNKNOWN if decision.unknown else 0
+
+
+def _require_nodes(cluster: Cluster, names: tuple[str, ...]) -> None:
+    """Raise ``UsageError`` if one of ``names`` is not a node of the cluster."""
+    if unknown_names := [name for name in names if cluster.node(name) is None]:
+        nodes = ", ".join(printable(node.name) for node in cluster.nodes) or "none"
+        raise UsageError(f"The cluster has no node {unknown_names[0]}. Its nodes: {nodes}")
 
 
 def _text(decision: Stopping, names: tuple[str, ...], cluster: Cluster, request: Request) -> str:

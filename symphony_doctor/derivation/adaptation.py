@@ -187,37 +187,55 @@ class Adaptation:
     def _adapted_advertised_address(self, text: str, path: Path, value: str) -> str:
         """Return the address that the node must advertise in place of the peer's ``value``; empty to advertise none.
 
-        The address of a load balancer stays. The peer's own address becomes the node's. A host that contains the peer's
-        name gets the node's name, if the result is known to be real. ``text`` is the node's new file.
-
-        The peer is the node whose nats.config is copied. ``path`` is the key of the setting, such as cluster.advertise.
+        The peer is the node whose nats.config is copied. ``path`` is the key of the setting, such as cluster.advertise,
+        and ``text`` is the node's new file. The address of a load balancer stays, and any other one is adapted.
         """
         block = path[:-1]
         host, port = _split(value)
         peer_host, peer_port = self._listen_address(self._peer.text, block)
         is_address_of_peer = host in {*self._peer.hosts, peer_host} and port in {None, peer_port}
-        renamed_host = _replace_word(host, self._peer_name, self._node.name)
-        contains_peer_name = renamed_host != host
-        is_specific_to_peer = is_address_of_peer or (contains_peer_name and self._has_distinctive_name)
-        # only an address for clients, and not one for routes, counts as that of a load balancer
-        may_be_balancer = not is_specific_to_peer and block != ("cluster",)
-        if may_be_balancer and self._is_advertised_by_several(path, value):
-            return value  # a load balancer
+        if not is_address_of_peer and self._is_load_balancer(path, value, host):
+            return value
         # `own` is the node's present nats.config, if its settings are kept
         if self._node.own and not source_of(self._node.own, self._file, path):
             return ""  # the node's own file does without this setting
-        if is_address_of_peer:
-            # an IP address for an IP address, and a name for a name
-            host_of_same_form = self._node.address if is_address(host) else self._node.host
-            node_host = host_of_same_form or host
-        elif contains_peer_name and self._is_real_name(renamed_host, path, host):
-            node_host = renamed_host
-        else:
+        node_host = self._node_host_like(host) if is_address_of_peer else self._renamed_host(path, host)
+        if node_host is None:
             return ""
         if port == peer_port:
             # the peer advertises the port that it listens on, so the node does too
             _, port = self._listen_address(text, block)
         return node_host if port is None else format_address(node_host, port)
+
+    def _is_load_balancer(self, path: Path, value: str, host: str) -> bool:
+        """Tell whether the address ``value``, which the peer advertises under the key ``path``, is a load balancer's.
+
+        It is if several nodes advertise it to clients. An address for routes never is, and neither is one whose
+        ``host`` contains the distinctive name of the peer.
+        """
+        contains_peer_name = _replace_word(host, self._peer_name, self._node.name) != host
+        if contains_peer_name and self._has_distinctive_name:
+            return False
+        is_for_routes = path[:-1] == ("cluster",)
+        return not is_for_routes and self._is_advertised_by_several(path, value)
+
+    def _node_host_like(self, peer_host: str) -> str:
+        """Return the node's IP address if ``peer_host`` is one, or else its host name.
+
+        If that value of the node is unknown, return ``peer_host``.
+        """
+        host_of_same_form = self._node.address if is_address(peer_host) else self._node.host
+        return host_of_same_form or peer_host
+
+    def _renamed_host(self, path: Path, host: str) -> str | None:
+        """Replace the peer's name in a host by the node's: node1.example.com becomes node2.example.com.
+
+        Return ``None`` if the host does not contain the peer's name, or if the new host is not known to be real.
+        """
+        renamed_host = _replace_word(host, self._peer_name, self._node.name)
+        if renamed_host != host and self._is_real_name(renamed_host, path, host):
+            return renamed_host
+        return None
 
     def _is_advertised_by_several(self, path: Path, value: str) -> bool:
         """Tell whether a further node has the peer's value too. The node's own file counts unless it is a copy."""

@@ -346,6 +346,7 @@ def plan_nodes(
     Raises ``InputError`` or ``UsageError`` if a file is unfit.
     """
     primary = nodes[0]
+    # the other nodes copy the primary's identity, so it must have one
     if primary.nats is None or primary.config is None or primary.symphony is None:
         raise InputError(
             f"{primary.shell.name}: {primary.shell.directory} has no {NATS} and {SYMPHONY} with an identity. "
@@ -358,10 +359,7 @@ def plan_nodes(
     networks = [_plan_network(node, name, nodes, ports) for node, name in zip(nodes, names, strict=True)]
     route_urls = _route_urls(nodes, networks)
 
-    # the files of further members show which values are common to the cluster, and which are the primary's own
-    member_configs = [
-        node.nats for node, name in zip(nodes[1:], names[1:], strict=True) if node.nats and name in members
-    ]
+    member_configs = _configs_of_members(nodes[1:], names[1:], members)
     hosts_of_primary = {primary.address, _route_host(primary, networks[0], nodes)} - {""}
     # the primary's nats.config as the template for the other nodes, with what is needed to adapt it to them
     origin = Origin(primary.nats, primary.shell.directory, member_configs, frozenset(hosts_of_primary))
@@ -372,6 +370,14 @@ def plan_nodes(
         is_member = index == 0 or network.server_name in members
         planned_nodes.append(_plan_node(node, primary, origin, routed_network, ports, is_member=is_member))
     return tuple(planned_nodes)
+
+
+def _configs_of_members(nodes: Sequence[NodeFiles], names: Sequence[str], members: frozenset[str]) -> list[str]:
+    """Return the nats.config of each node whose server name, given in ``names``, is among ``members``.
+
+    These files show which values are common to the whole cluster, and which are specific to one node.
+    """
+    return [node.nats for node, name in zip(nodes, names, strict=True) if node.nats and name in members]
 
 
 def _route_urls(nodes: Sequence[NodeFiles], networks: Sequence[NodeNetwork]) -> list[str]:
@@ -415,14 +421,16 @@ def _plan_node(
         # its file stays as it is, byte for byte
         text = node.nats
         config = node.config
-    # make sure that the edit has had its effect
-    written_routes = config.cluster.routes if config.cluster else ()
-    if len(written_routes) != len(network.routes):
+    if _count_routes(config) != len(network.routes):
         raise InputError(f"{file}: cannot set the routes. Nothing was changed")
     ui_port = ports.ui(node)
     symphony = node.symphony if is_member and node.symphony else _with_ui_port(primary.symphony or b"", ui_port, file)
     after = replace(node, nats=text, symphony=symphony, config=config, ui_port=ui_port)
     return PlannedNode(node, network, after, is_member, omitted)
+
+
+def _count_routes(config: NatsConfig) -> int:
+    return len(config.cluster.routes) if config.cluster else 0
 
 
 def _destination(node: NodeFiles, primary: NodeFiles, network: NodeNetwork, ports: _PortAllocator) -> Destination:
@@ -458,30 +466,40 @@ def _has_routes_already(old: NatsConfig, new: NatsConfig) -> bool:
 def _choose_server_names(nodes: Sequence[NodeFiles], members: frozenset[str], former: frozenset[str]) -> list[str]:
     """Choose a unique server name for each node, in the order of the nodes.
 
-    A node keeps the name in its nats.config, unless an earlier node has it. Otherwise it gets the first free one of:
-    the name that --node gives it, the name of its host or directory, and nodeN, counted from its position.
-
-    ``members`` are the names in use in the cluster. ``former`` are those of lost members, which nodeN avoids. A node
-    that is configured with a former name gives it up if --node has another name for it.
+    A node keeps the name in its nats.config, unless an earlier node has it or the node gives it up. Otherwise it gets
+    the first candidate that no node has. ``members`` are the names in use in the cluster, and ``former`` are those of
+    lost members.
     """
     configured_names = [node.server_name for node in nodes]
+    lost_names = former - members
     chosen_names: list[str] = []
     for position, node in enumerate(nodes, start=1):
         configured = node.server_name
-        given_name = node.shell.place.name
-        has_name_of_lost_member = configured in former and configured not in members
-        is_given_other_name = given_name is not None and given_name != configured
-        gives_up_former_name = has_name_of_lost_member and is_given_other_name
-        if configured is not None and configured not in chosen_names and not gives_up_former_name:
+        if configured is not None and configured not in chosen_names and not _gives_up_name(node, lost_names):
             chosen_names.append(configured)
             continue
-        label = _host_or_directory_name(node)
-        usable_label = label if _USABLE_AS_SERVER_NAME.fullmatch(label) else None
-        numbered_names = (f"node{number}" for number in range(position, position + 99) if f"node{number}" not in former)
-        candidates = (given_name, usable_label, *numbered_names)
         taken_names = {*chosen_names, *members, *configured_names}
-        chosen_names.append(next(name for name in candidates if name and name not in taken_names))
+        candidates = _candidate_names(node, position, former)
+        chosen_names.append(next(name for name in candidates if name not in taken_names))
     return chosen_names
+
+
+def _gives_up_name(node: NodeFiles, lost_names: frozenset[str]) -> bool:
+    """Tell whether a node's nats.config has the name of a lost member, and --node gives the node another name."""
+    given_name = node.shell.place.name
+    return node.server_name in lost_names and given_name is not None and given_name != node.server_name
+
+
+def _candidate_names(node: NodeFiles, position: int, former: frozenset[str]) -> list[str]:
+    """Return the server names that a node could get, best first.
+
+    These are the name that --node gives it, the name of its host or directory, and nodeN, counted from its
+    ``position``. The numbered names avoid the ``former`` names of lost members.
+    """
+    label = _host_or_directory_name(node)
+    usable_label = label if _USABLE_AS_SERVER_NAME.fullmatch(label) else None
+    numbered_names = (f"node{number}" for number in range(position, position + 99) if f"node{number}" not in former)
+    return [name for name in (node.shell.place.name, usable_label, *numbered_names) if name]
 
 
 def _host_or_directory_name(node: NodeFiles) -> str:
@@ -643,13 +661,15 @@ def _route_listen_host(node: NodeFiles, nodes: Sequence[NodeFiles]) -> str:
     if listen is None and is_one_machine:
         listen = _client_listener(node) or _client_listener(primary)
     host = listen.host if listen and listen.host else "0.0.0.0"  # noqa: S104 - as nats-server does
-    primary_route = _route_listener(primary)
-    # a file that is a copy of the primary's has a host that another machine cannot bind
-    has_host_of_primary = primary_route is not None and host == primary_route.host
-    if has_host_of_primary and node.machine != primary.machine:
-        # so adapt the host to the address of this node
+    # a nats.config that was copied from the primary names the primary's host, which another machine cannot bind
+    if _listens_for_routes_on(primary, host) and node.machine != primary.machine:
         return listen_host(host, node.address)
     return host
+
+
+def _listens_for_routes_on(node: NodeFiles, host: str) -> bool:
+    listen = _route_listener(node)
+    return listen is not None and listen.host == host
 
 
 def _cluster_name(nodes: Sequence[NodeFiles]) -> str:
@@ -679,14 +699,20 @@ def _expected_port(node: NodeFiles, nodes: Sequence[NodeFiles]) -> int | None:
 
 
 def _route_host(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles]) -> str:
-    """Return the host that the routes to a node must name.
-
-    A node has no ``address`` if all share a machine. Then it is the host that it advertises, else the one in the other
-    nodes' routes to its port, else the one that it listens on.
-    """
+    """Return the host that the routes to a node must name."""
     if node.address:
         # `route_host` is the same host, spelled as in the routes of the primary's cluster
         return node.route_host or node.address
+    # a node has no address if all nodes share a machine
+    return _route_host_on_shared_machine(node, network, nodes)
+
+
+def _route_host_on_shared_machine(node: NodeFiles, network: NodeNetwork, nodes: Sequence[NodeFiles]) -> str:
+    """Return the host for the routes to a node that shares its machine with all other nodes.
+
+    That is the host that the node advertises, else the one in the other nodes' present routes to its port, else the
+    one that it listens on. A node that listens on all interfaces is reached at 127.0.0.1.
+    """
     block = node.config.cluster if node.config else None
     if block and block.advertise:
         return _without_port(block.advertise.value) or block.advertise.value

@@ -9,6 +9,7 @@ from symphony_doctor.engine.explain import explain
 from symphony_doctor.engine.run import Outcome
 from symphony_doctor.model.cluster import Cluster
 from symphony_doctor.model.finding import Finding, Severity, Subject
+from symphony_doctor.model.report import ReportedFinding
 
 
 def without_explained(outcomes: Sequence[Outcome], cluster: Cluster) -> Sequence[Outcome]:
@@ -40,19 +41,25 @@ def _redundant_findings(outcomes: Sequence[Outcome]) -> set[tuple[str, Finding]]
     # this links each finding to its cause: `cause` is the id of the finding that explains it, or None
     all_findings = explain(outcomes)
     fallbacks = [item for item in all_findings if item.code in fallback_codes]
-    fallback_ids = {item.id for item in fallbacks}
-    # the symptoms of a catch-all finding do not explain it
-    specific = [item for item in all_findings if item.id not in fallback_ids and item.cause not in fallback_ids]
-    faulty_subjects = {item.finding.subject for item in specific if item.severity > Severity.INFO}
+    faulty_subjects = _subjects_of_specific_faults(all_findings, fallback_ids={item.id for item in fallbacks})
     # the accounts and streams among these subjects; a consumer counts as its stream
     faulty_objects = set(chain.from_iterable(map(_objects, faulty_subjects)))
-    redundant = set()
-    for item in fallbacks:
-        subject = item.finding.subject
-        is_account_faulty = Subject("account", subject.account or "") in faulty_subjects
-        if item.cause is not None or subject in faulty_objects or is_account_faulty:
-            redundant.add((item.code, item.finding))
-    return redundant
+
+    def is_covered(subject: Subject) -> bool:
+        return subject in faulty_objects or Subject("account", subject.account or "") in faulty_subjects
+
+    return {
+        (item.code, item.finding) for item in fallbacks if item.cause is not None or is_covered(item.finding.subject)
+    }
+
+
+def _subjects_of_specific_faults(findings: Sequence[ReportedFinding], fallback_ids: set[str]) -> set[Subject]:
+    """Return the subjects of all warnings and errors, except those of catch-all findings and of their symptoms.
+
+    A symptom of a catch-all finding is left out because it cannot also explain that finding.
+    """
+    specific = (item for item in findings if item.id not in fallback_ids and item.cause not in fallback_ids)
+    return {item.finding.subject for item in specific if item.severity > Severity.INFO}
 
 
 def _objects(subject: Subject) -> Iterator[Subject]:

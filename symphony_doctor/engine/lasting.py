@@ -85,14 +85,19 @@ def with_passed(
         if earliest.findings and not is_confirmed(latest.check):
             yield earliest  # one sample is enough for this check, so its first findings stand
             continue
-        present_subjects = {finding.subject for finding in latest.findings}
-        earlier_findings = (item.finding for item in found if item.code == latest.check.code)
-        gone_findings = [finding for finding in earlier_findings if finding.subject not in present_subjects]
+        gone_findings = _gone_findings(found, latest)
         if gone_findings and _had_same_evidence(latest, earliest):
             yield latest.with_results((*latest.findings, _passed_note(gone_findings)), (), cluster)
         else:
             # this adds a gap only if findings are gone
             yield latest.with_results(latest.findings, _unconfirmed_gap(gone_findings), cluster)
+
+
+def _gone_findings(earlier: Sequence[ReportedFinding], latest: Outcome) -> list[Finding]:
+    """Return the ``earlier`` findings of a check on whose subjects its ``latest`` outcome has no finding."""
+    present_subjects = {finding.subject for finding in latest.findings}
+    findings_of_check = (item.finding for item in earlier if item.code == latest.check.code)
+    return [finding for finding in findings_of_check if finding.subject not in present_subjects]
 
 
 def run_lasting(
@@ -111,11 +116,8 @@ def run_lasting(
     if not any(outcome.check.must_last and outcome.findings for outcome in outcomes):
         return outcomes
     subjects_by_code = _subjects_to_confirm(outcomes)
-    earlier_by_code: dict[str, Outcome] = {}
-    if isinstance(cluster.earlier, Seen):
-        checks_to_repeat = (outcome.check for outcome in outcomes if outcome.check.code in subjects_by_code)
-        earlier_outcomes = run(checks_to_repeat, cluster.earlier.value, deadline=deadline, parameters=parameters)
-        earlier_by_code = {outcome.check.code: outcome for outcome in earlier_outcomes}
+    checks_to_repeat = (outcome.check for outcome in outcomes if outcome.check.code in subjects_by_code)
+    earlier_by_code = _run_on_earlier_sample(checks_to_repeat, cluster, deadline, parameters)
     confirmed = []
     for outcome in outcomes:
         code = outcome.check.code
@@ -126,6 +128,16 @@ def run_lasting(
         else:
             confirmed.append(outcome)
     return tuple(confirmed)
+
+
+def _run_on_earlier_sample(
+    checks: Iterable[Check], cluster: Cluster, deadline: float, parameters: Mapping[str, Mapping[str, float]] | None
+) -> dict[str, Outcome]:
+    """Return the outcome of each check on the cluster's earlier sample, by code; nothing without such a sample."""
+    if not isinstance(cluster.earlier, Seen):
+        return {}
+    outcomes = run(checks, cluster.earlier.value, deadline=deadline, parameters=parameters)
+    return {outcome.check.code: outcome for outcome in outcomes}
 
 
 def unconfirmed(outcomes: Iterable[Outcome]) -> tuple[Check, ...]:
@@ -151,16 +163,23 @@ def _subjects_to_confirm(outcomes: Sequence[Outcome]) -> dict[str, set[Subject]]
     by_id = {item.id: item for item in explain(outcomes)}
     subjects_by_code: dict[str, set[Subject]] = {}
     for item in by_id.values():
-        if item.code not in must_last_codes:
-            continue
-        # follow the causes up to the first one that is of another kind of check
-        cause = item
-        while cause.code in must_last_codes and cause.cause is not None:
-            cause = by_id[cause.cause]
-        has_certain_cause = cause.code not in must_last_codes and cause.severity is not Severity.INFO
-        if not has_certain_cause:
+        if item.code in must_last_codes and not _has_certain_cause(item, by_id, must_last_codes):
             subjects_by_code.setdefault(item.code, set()).add(item.finding.subject)
     return subjects_by_code
+
+
+def _has_certain_cause(
+    finding: ReportedFinding, by_id: Mapping[str, ReportedFinding], must_last_codes: set[str]
+) -> bool:
+    """Tell whether a warning or error that needs no second sample explains a finding.
+
+    The findings of the checks in ``must_last_codes`` need a second sample themselves. So the chain of causes is
+    followed up to the first finding of any other check.
+    """
+    cause = finding
+    while cause.code in must_last_codes and cause.cause is not None:
+        cause = by_id[cause.cause]
+    return cause.code not in must_last_codes and cause.severity is not Severity.INFO
 
 
 def _with_confirmed_findings(

@@ -61,24 +61,35 @@ def load(providers: Iterable[Provider], *, deadline: float = DEADLINE) -> Loaded
     """
     registry = _CheckRegistry()
     for provider in providers:
-        has_content = False
-        for module in _import_modules(provider, deadline):
-            if isinstance(module, LoadFailure):
-                registry.failures.append(module)
-                has_content = True  # its error says more than that it has no checks
-                continue
-            checks = _checks_of(module)
-            for check in checks:
-                registry.add(check, provider.origin)
-            has_actions = any(isinstance(value, Action) for value in vars(module).values())
-            if checks or has_actions:
-                has_content = True
-        if not has_content:
-            registry.failures.append(LoadFailure(provider.origin, "it contains no checks"))
+        _register_provider(registry, provider, deadline)
     all_checks = [registry.by_code[code] for code in sorted(registry.by_code)]
     ordinary_checks = tuple(check for check in all_checks if Kind.PROBE not in check.needs)
     probe_checks = tuple(check for check in all_checks if Kind.PROBE in check.needs)
     return Loaded(ordinary_checks, tuple(registry.failures), probe_checks)
+
+
+def _register_provider(registry: _CheckRegistry, provider: Provider, deadline: float) -> None:
+    """Import the modules of a provider, and add their checks and their import failures to the registry.
+
+    A provider that has neither checks nor actions is recorded as a failure, unless a failed import explains that.
+    """
+    seems_empty = True
+    for module in _import_modules(provider, deadline):
+        if isinstance(module, LoadFailure):
+            registry.failures.append(module)
+            seems_empty = False
+            continue
+        checks = _checks_of(module)
+        for check in checks:
+            registry.add(check, provider.origin)
+        if _has_actions(module) or checks:
+            seems_empty = False
+    if seems_empty:
+        registry.failures.append(LoadFailure(provider.origin, "it contains no checks"))
+
+
+def _has_actions(module: ModuleType) -> bool:
+    return any(isinstance(value, Action) for value in vars(module).values())
 
 
 class _CheckRegistry:
@@ -169,9 +180,12 @@ def _import_with_submodules(
         is_built_in = provider.module == GROUP
         may_descend = is_top_module or is_built_in
         if may_descend and not isinstance(module, LoadFailure) and hasattr(module, "__path__"):
-            children = sorted(info.name for info in pkgutil.iter_modules(module.__path__))
-            public_children = [f"{module.__name__}.{child}" for child in children if not child.startswith("_")]
-            yield from _import_with_submodules(provider, public_children, deadline)
+            yield from _import_with_submodules(provider, _public_submodules(module), deadline)
+
+
+def _public_submodules(package: ModuleType) -> list[str]:
+    children = sorted(info.name for info in pkgutil.iter_modules(package.__path__))
+    return [f"{package.__name__}.{child}" for child in children if not child.startswith("_")]
 
 
 def _validate_module(provider: Provider, name: str, imported: ModuleType | Failure) -> ModuleType | LoadFailure:

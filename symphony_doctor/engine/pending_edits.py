@@ -20,17 +20,23 @@ def with_pending_edits(findings: tuple[ReportedFinding, ...], cluster: Cluster) 
 
     The restart would load that edit too, although the remedy has nothing to do with it.
     """
-    pending_edits: set[tuple[str, str]] = set()  # pairs of node and file
-    for node in cluster.nodes:
-        if node.is_up:
-            pending_edits.update((node.name, file) for file in _FILES if is_written_since_start(cluster, node, file))
+    pending_edits = _files_edited_since_start(cluster)
     if not pending_edits:
         return findings
-    # if the first remedy of a root cause changes such a file, the report is about that edit already
+    # if the first remedy of a root cause changes such a file, the report already tells the operator about that edit
     for reported in findings:
         if reported.cause is None and reported.finding.remedies and not reported.finding.is_precaution:
             pending_edits -= _files_changed_by(reported.finding.remedies[0])
     return tuple(_with_warnings(reported, pending_edits, cluster) for reported in findings)
+
+
+def _files_edited_since_start(cluster: Cluster) -> set[tuple[str, str]]:
+    """Return the files of running nodes that were written after the node's start, as pairs of node and file."""
+    edits: set[tuple[str, str]] = set()
+    for node in cluster.nodes:
+        if node.is_up:
+            edits.update((node.name, file) for file in _FILES if is_written_since_start(cluster, node, file))
+    return edits
 
 
 def _with_warnings(reported: ReportedFinding, pending_edits: set[tuple[str, str]], cluster: Cluster) -> ReportedFinding:

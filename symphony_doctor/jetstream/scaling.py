@@ -24,9 +24,9 @@ STREAM.UPDATE resets omitted settings, so the whole configuration is read before
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Container, Iterable
+from collections.abc import AsyncIterator, Container, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import asdict
@@ -91,46 +91,66 @@ async def scale(
     Raises ``RepairRefused`` before any change if no way is safe, later ``RepairFailed``.
     """
     info = info or await account.stream(stream)
-    # step 1: let an unfinished change come to an end, and check the leader
     earlier_mark = mark_of(info.config)
     is_continuation = earlier_mark is not None
-    if is_continuation or info.cluster.desired:
-        # an earlier change is unfinished, so the peers are not final yet
-        seconds = SETTLE if is_continuation else timing.ELECTION
-        with suppress(RepairFailed):
-            info = await settle(account, info, info.replicas, seconds)
+    info = await _await_unfinished_change(account, info, is_continuation=is_continuation)
     keeps_all_replicas = not only_on and replicas >= info.members
     if is_continuation and keeps_all_replicas:
-        # the interrupted call may have ended before this step
+        # the interrupted call may have ended before it restarted the sources
         info = await _restart_sources(account, info)
     config = without_mark(info.config)
     if only_on and info.cluster.leader != only_on:
         raise RepairRefused(f"{only_on} is not the leader of stream {stream}")
 
-    # step 2: plan the way. Servers place replicas only when the configured count grows. To replace or add replicas, the
-    # stream therefore goes down to this count first; None if that is not needed
+    # servers place replicas only when the configured count grows. To replace or add replicas, the stream therefore
+    # goes down to this count first; None if that is not needed
     first_down_to = 1 if only_on else _count_before_placing(info, replicas)
     needs_no_update = not is_continuation and first_down_to is None and config["num_replicas"] == replicas
     if needs_no_update:
         await settle(account, info, replicas)
         return
 
-    # step 3: refuse a way up or down that can lose data
     adds_replicas = replicas > (first_down_to or info.members)
     if adds_replicas and not is_continuation:
-        refusal = obstacle(config, asdict(info.state), info.version)
-        if refusal:
-            raise RepairRefused(f"stream {stream} cannot be scaled safely: {refusal}")
+        _check_scaling_up(stream, config, info)
     await _check_scaling_down(account, info, first_down_to or replicas, may_skip_sourced=may_skip_sourced)
-
-    # step 4: scale, with the target noted in the metadata. An interest stream may need limits retention meanwhile: its
-    # new replicas would drop the messages that arrive before they have the consumers
-    has_limits_retention_already = earlier_mark is not None and earlier_mark.is_held
-    needs_limits_retention = has_limits_retention_already or (adds_replicas and needs_hold(config, info.version))
-    # the mirrored or sourced streams that it reaches now, and must reach again afterwards
-    origin_count = earlier_mark.upstreams if earlier_mark else len(followed(info.silent))
-    mark = Mark(replicas, is_held=needs_limits_retention, upstreams=origin_count)
+    mark = _new_mark(info, replicas, earlier_mark, adds_replicas=adds_replicas)
     await _resize(account, info, mark, first_down_to)
+
+
+async def _await_unfinished_change(account: JetStream, info: StreamInfo, *, is_continuation: bool) -> StreamInfo:
+    """Give an unfinished change of a stream's peers time to end, and return the stream's info after that.
+
+    The change is that of an interrupted scaling (``is_continuation``), or one that the server reports as desired. If
+    there is none, or if it does not end in time, ``info`` is returned unchanged.
+    """
+    if is_continuation or info.cluster.desired:
+        seconds = SETTLE if is_continuation else timing.ELECTION
+        with suppress(RepairFailed):
+            return await settle(account, info, info.replicas, seconds)
+    return info
+
+
+def _check_scaling_up(stream: str, config: Mapping[str, Any], info: StreamInfo) -> None:
+    """Raise ``RepairRefused`` if adding replicas to a stream can lose data on this version of the server."""
+    refusal = obstacle(config, asdict(info.state), info.version)
+    if refusal:
+        raise RepairRefused(f"stream {stream} cannot be scaled safely: {refusal}")
+
+
+def _new_mark(info: StreamInfo, replicas: int, earlier_mark: Mark | None, *, adds_replicas: bool) -> Mark:
+    """Return the note in a stream's metadata from which an interrupted scaling to ``replicas`` can be continued.
+
+    It records whether an interest stream has limits retention meanwhile. Without that, its new replicas would drop the
+    messages that arrive before they have the consumers. It also records how many mirrored or sourced streams the
+    stream reaches, because it must reach them again afterwards. An ``earlier_mark`` passes both facts on.
+    """
+    has_limits_retention_already = earlier_mark is not None and earlier_mark.is_held
+    needs_limits_retention = has_limits_retention_already or (
+        adds_replicas and needs_hold(without_mark(info.config), info.version)
+    )
+    origin_count = earlier_mark.upstreams if earlier_mark else len(followed(info.silent))
+    return Mark(replicas, is_held=needs_limits_retention, upstreams=origin_count)
 
 
 async def _check_scaling_down(account: JetStream, info: StreamInfo, count: int, *, may_skip_sourced: bool) -> None:
@@ -219,23 +239,38 @@ async def _resize(account: JetStream, info: StreamInfo, mark: Mark, first_down_t
     has_work_afterwards = mark.is_held or has_origins or _needs_second_update(account, info, start_count, target_count)
     needs_mark = mark_of(info.config) is not None or has_several_steps or has_work_afterwards
 
-    counts = [*intermediate_counts, target_count]
-    if first_down_to:
-        counts.insert(0, first_down_to)
-    elif consumers_to_pin:
-        # this update only stores the mark, by which a later call finds the pinned consumers
-        counts.insert(0, 1)
+    first_counts = _first_counts(first_down_to, pins_consumers=bool(consumers_to_pin))
+    counts = [*first_counts, *intermediate_counts, target_count]
     updates = _ReplicaUpdates(account, info, mark, consumers_to_pin, needs_mark)
     await _step_through(updates, counts, intermediate_counts)
 
     for consumer in former_consumers:
-        # a consumer with its own count that was lowered with the stream, and fits again, gets that count back
-        was_scaled_down = (first_down_to or 1) < consumer.config.get("num_replicas", 0) <= target_count
-        if was_scaled_down:
+        if _must_regain_replicas(consumer.config, lowest_count=first_down_to or 1, final_count=target_count):
             await account.update_consumer(stream, consumer.config)
     # the updates can have found further consumers to pin, so use their value
     if updates.needs_mark:
         await _finish_scaling(account, stream, has_origins=has_origins)
+
+
+def _must_regain_replicas(former_config: Mapping[str, Any], lowest_count: int, final_count: int) -> bool:
+    """Tell whether a consumer must get its former replica count back after its stream was scaled down and up again.
+
+    For example, a stream goes from 3 replicas down to 1 and back to 3. The server lowers a consumer that is configured
+    with 3 replicas to 1, and leaves it there. A former count above the stream's ``final_count`` cannot be restored.
+    """
+    former_count: int = former_config.get("num_replicas", 0)
+    return lowest_count < former_count <= final_count
+
+
+def _first_counts(first_down_to: int | None, *, pins_consumers: bool) -> list[int]:
+    """Return the replica count of the update that must precede the scaling itself, as a list of one or none.
+
+    Consumers are pinned only on a stream with one replica. An update to 1 then changes nothing but the metadata, by
+    which a later call finds the pinned consumers if this one is interrupted.
+    """
+    if first_down_to:
+        return [first_down_to]
+    return [1] if pins_consumers else []
 
 
 async def _step_through(updates: _ReplicaUpdates, counts: Iterable[int], intermediate_counts: Container[int]) -> None:
@@ -443,12 +478,17 @@ async def settle(
                 return info
             # a change of peers takes a second at best, and each request slows the servers down
             attempt.every = 0.5 if info.cluster.desired else 0.25
+    raise RepairFailed(_describe_unsettled(info, seconds))
+
+
+def _describe_unsettled(info: StreamInfo, seconds: float) -> str:
+    """Return the error message for a stream whose replicas are not all current after ``seconds``."""
     message = f"not all replicas of stream {info.name} are current after {seconds:.0f} s"
     # from 2.15 on, the server describes its unfinished change of peers
     status = (info.cluster.desired or {}).get("status") or {}
     if status.get("description"):
         message += f": {status['description']}"
-    raise RepairFailed(message)
+    return message
 
 
 async def _restore_contact_with_origins(account: JetStream, stream: str, former_contacts: int) -> None:
@@ -470,16 +510,24 @@ async def _restore_contact_with_origins(account: JetStream, stream: str, former_
                 # only a contact since the start of this wait counts
                 max_silence = min(attempt.waited, _NO_CONTACT_SECONDS)
                 info = await account.stream(stream, patience=0)
-                # `silent` has the seconds since the last contact with each origin, or -1 for never
-                contacts = sum(0 <= silence <= max_silence for silence in info.silent.values())
-                origin_count = len(info.config.get("sources") or ()) or 1  # a mirror has one origin
-                if contacts >= origin_count:
+                contacts = _count_origins_in_contact(info, within_seconds=max_silence)
+                if contacts >= _count_origins(info):
                     return
         if step_downs and contacts >= former_contacts:
             return
     raise RepairFailed(
         f"stream {stream} does not follow its origin, also after {_MAX_STEP_DOWNS} changes of its leader"
     )
+
+
+def _count_origins(info: StreamInfo) -> int:
+    """Return the number of streams from which a stream copies: its sources, or one for a mirror."""
+    return len(info.config.get("sources") or ()) or 1
+
+
+def _count_origins_in_contact(info: StreamInfo, within_seconds: float) -> int:
+    # `silent` has the seconds since the last contact with each origin, or -1 for never
+    return sum(0 <= silence <= within_seconds for silence in info.silent.values())
 
 
 async def _finish_consumers(account: JetStream, info: StreamInfo, mark: Mark) -> None:

@@ -62,15 +62,23 @@ def typed(commands: Iterable[AnyStep | Command | str]) -> tuple[AnyStep, ...]:
             converted.append(Verbatim(command_of(command)))
         elif isinstance(command, Command):
             steps = [*_steps_of(command)]
-            repeats_for_other_manager = command.comment in _SERVICE_MANAGER_HEADINGS and steps == converted[-1:]
-            is_manual_edit = isinstance(steps[0], Edit) and command.change is None
-            # CopyConfiguration includes the edit of names and addresses
-            is_part_of_copy = is_manual_edit and _follows_copy(converted, command)
-            if not repeats_for_other_manager and not is_part_of_copy:
+            if not _is_done_by_earlier_step(command, steps, converted):
                 converted += steps
         else:
             converted.append(command)
     return tuple(converted)
+
+
+def _is_done_by_earlier_step(command: Command, steps: list[AnyStep], earlier_steps: list[AnyStep]) -> bool:
+    """Tell whether the ``steps`` of a command would only repeat the work of the step before them.
+
+    That is so if the command is the same step for another service manager. It is also so for a manual edit after a
+    copy of the configuration, because ``CopyConfiguration`` includes the edit of names and addresses.
+    """
+    repeats_for_other_manager = command.comment in _SERVICE_MANAGER_HEADINGS and steps == earlier_steps[-1:]
+    is_manual_edit = isinstance(steps[0], Edit) and command.change is None
+    is_part_of_copy = is_manual_edit and _follows_copy(earlier_steps, command)
+    return repeats_for_other_manager or is_part_of_copy
 
 
 def _follows_copy(steps: list[AnyStep], command: Command) -> bool:
@@ -81,15 +89,10 @@ def _follows_copy(steps: list[AnyStep], command: Command) -> bool:
 def _steps_of(command: Command) -> Iterator[AnyStep]:
     """Yield the typed steps of one command, each with the node and the heading of the command.
 
-    The command stays verbatim if it is not recognized, or if the typed step would lose the effect on data
-    (``operation``) that the command declares.
+    A command that no typed step can stand for stays verbatim.
     """
-    # `withheld` is the reason why a command cannot be shown
-    is_special = bool(command.withheld) or command.is_shell_line or command.in_background
-    can_be_recognized = bool(without_sudo(command.arguments)) and not is_special
-    steps = [*_recognize(command)] if can_be_recognized else []
-    would_lose_operation = bool(steps) and command.operation is not None and steps[0].operation is None
-    if not steps or would_lose_operation:
+    steps = _equivalent_steps(command)
+    if not steps:
         steps = [Verbatim(command)]
     elif command.then:
         # `then` is a program that runs only if the command succeeds; its steps are joined to the ones before
@@ -101,6 +104,20 @@ def _steps_of(command: Command) -> Iterator[AnyStep]:
         # the replicas that the command gives up are declared once, on its first step
         discards = command.discards if position == 0 else None
         yield replace(step, node=command.node, heading=heading, discards=discards, is_prepared=command.is_prepared)
+
+
+def _equivalent_steps(command: Command) -> list[AnyStep]:
+    """Return the typed steps that mean the same as a command; an empty list if there are none.
+
+    There are none for a shell line, a command in the background, and a command that cannot be shown (``withheld``).
+    Steps do not mean the same if they lack the effect on data (``operation``) that the command declares.
+    """
+    is_special = bool(command.withheld) or command.is_shell_line or command.in_background
+    if not without_sudo(command.arguments) or is_special:
+        return []
+    steps = [*_recognize(command)]
+    would_lose_operation = bool(steps) and command.operation is not None and steps[0].operation is None
+    return [] if would_lose_operation else steps
 
 
 def _recognize(command: Command) -> Iterable[AnyStep]:
@@ -197,10 +214,7 @@ def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
     server, arguments = _split_server_option(arguments)
     is_server_command = arguments[0] == "server"
     needs_system_account = is_server_command or any(argument.startswith(_SYSTEM_SUBJECTS) for argument in arguments)
-    name = None
-    if arguments[-2:-1] == ("--",):
-        name = arguments[-1]
-        arguments = arguments[:-2]
+    name, arguments = _split_final_name(arguments)
     removed_peer = (command.target or command.node) if command.operation is Operation.REMOVE else None
     step = Nats(
         arguments,
@@ -216,6 +230,13 @@ def _recognize_nats(command: Command) -> tuple[AnyStep, ...]:
         removes=removed_peer,
     )
     return (step,)
+
+
+def _split_final_name(arguments: tuple[str, ...]) -> tuple[str | None, tuple[str, ...]]:
+    """Split ``-- NAME`` off the end of some arguments. Return the name or ``None``, and the other arguments."""
+    if arguments[-2:-1] == ("--",):
+        return arguments[-1], arguments[:-2]
+    return None, arguments
 
 
 def _split_server_option(arguments: tuple[str, ...]) -> tuple[str | None, tuple[str, ...]]:

@@ -59,22 +59,30 @@ async def further_servers(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, 
     """
     if any(isinstance(node.routes, Seen) or isinstance(node.nats_config, Seen) for node in cluster.nodes):
         return []
-    if cluster.nodes:
-        first_greetings = _node_greetings(cluster)
-    else:
-        given_addresses = [Address(url.host, url.port) for url in urls if url.protocol is Protocol.NATS]
-        first_greetings = list((await _read_greetings(given_addresses, tls, seconds)).values())
+    first_greetings = await _first_greetings(cluster, urls, tls, seconds)
     # the advertised addresses that belong to no known node. They are only guesses, and so get a short timeout
     hosts_and_ports = map(route_address, _unassigned_urls(cluster, first_greetings))
     advertised = [Address(*host_and_port) for host_and_port in hosts_and_ports if host_and_port is not None]
     further_greetings = await _read_greetings(advertised[:_MAX_ADVERTISED], tls, brief(seconds))
+    return _addresses_of_new_servers(cluster, further_greetings, {greeting.cluster for greeting in first_greetings})
 
-    # keep the servers of the same cluster that are not nodes yet, with one address for each
+
+async def _first_greetings(cluster: Cluster, urls: Sequence[Endpoint], tls: Tls, seconds: float) -> list[Greeting]:
+    """Return the greetings of the known nodes. If no node is known, read those at the NATS addresses in ``urls``."""
+    if cluster.nodes:
+        return _node_greetings(cluster)
+    given_addresses = [Address(url.host, url.port) for url in urls if url.protocol is Protocol.NATS]
+    return list((await _read_greetings(given_addresses, tls, seconds)).values())
+
+
+def _addresses_of_new_servers(
+    cluster: Cluster, greetings: dict[Address, Greeting], cluster_names: set[str | None]
+) -> list[Address]:
+    """Return one address for each server in ``greetings`` that has one of ``cluster_names``, and is not a node yet."""
     found_ids = _node_names_by_server_id(cluster)
-    cluster_names = {greeting.cluster for greeting in first_greetings}
     addresses_by_id = {
         greeting.server_id: address
-        for address, greeting in further_greetings.items()
+        for address, greeting in greetings.items()
         if greeting.cluster in cluster_names and greeting.server_id not in found_ids
     }
     return list(addresses_by_id.values())
@@ -137,19 +145,9 @@ class Logins:
         The node's own address is tried first. If it is unknown or leads to another server, the addresses that the
         servers advertise to their clients are tried. Only a failure at the node's own address is reported.
         """
-        # the failure that the diagnosis has already had at this node's address, if it has tried
-        greeting_failure = None
-        if isinstance(node.greeting, Missing) and node.greeting.state is not State.NOT_ASKED:
-            greeting_failure = node.greeting
-        if node.is_down:
-            down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
-            # if the address of the node was tried, the failure there is more precise than "down"
-            failure = greeting_failure if greeting_failure and node.client_url else down
-            return ProbeClient(node.name, login=ProbeStep(failure=failure, is_fault=True)), None
-        if greeting_failure is not None:
-            # the diagnosis has just waited for this address, so it is not tried again
-            is_hung = greeting_failure.reason is Reason.NO_RESPONSE
-            return ProbeClient(node.name, login=ProbeStep(failure=greeting_failure, is_fault=is_hung)), None
+        known_failure = _failure_from_diagnosis(node)
+        if known_failure is not None:
+            return ProbeClient(node.name, login=known_failure), None
 
         # this result stands if the node has no address of its own, and no advertised one leads to it
         failed_login = ProbeStep(
@@ -277,6 +275,25 @@ class Logins:
         # TLS 1.3 reports a missing client certificate only now
         is_caused_by_client = is_limit_of_user(message) or isinstance(error.__cause__, ssl.SSLError)
         return ProbeStep(failure=error.missing, is_fault=not is_caused_by_client)
+
+
+def _failure_from_diagnosis(node: Node) -> ProbeStep | None:
+    """Return a failed login if the diagnosis has found a node down or could not connect to it; otherwise ``None``.
+
+    The diagnosis has just waited for that address, so a login would only wait for it again. The failure is a fault of
+    the cluster if the node is down, or if it accepts connections and does not respond.
+    """
+    greeting_failure = None
+    if isinstance(node.greeting, Missing) and node.greeting.state is not State.NOT_ASKED:
+        greeting_failure = node.greeting
+    if node.is_down:
+        down = Missing.of(Reason.SERVER_DOWN, detail=node.running.get().how)
+        # if the address of the node was tried, the failure there is more precise than "down"
+        failure = greeting_failure if greeting_failure and node.client_url else down
+        return ProbeStep(failure=failure, is_fault=True)
+    if greeting_failure is None:
+        return None
+    return ProbeStep(failure=greeting_failure, is_fault=greeting_failure.reason is Reason.NO_RESPONSE)
 
 
 def _node_names_by_server_id(cluster: Cluster) -> dict[str, str]:

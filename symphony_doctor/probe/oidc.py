@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from symphony_doctor.formats.position import NOT_JSON
 from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.configuration import SymphonyConfig
 from symphony_doctor.model.evidence import Evidence, Missing, Reason, Seen
 from symphony_doctor.model.probe import OidcProvider, ProbeStep
 from symphony_doctor.probe.client import StepError
@@ -57,6 +58,21 @@ async def discover_providers(
     configs = {
         node.name: node.symphony_config.value for node in cluster.nodes if isinstance(node.symphony_config, Seen)
     }
+    providers_by_issuer = _configured_providers(configs)
+    if not providers_by_issuer:
+        what_is_missing = "OIDC issuer in symphony.config" if configs else "symphony.config"
+        return Missing.of(Reason.NOT_GIVEN, detail=what_is_missing)
+    providers = await asyncio.gather(
+        *(discover(provider, authority, seconds) for provider in providers_by_issuer.values())
+    )
+    return Seen(tuple(providers), ", ".join(provider.url for provider in providers))
+
+
+def _configured_providers(configs: dict[str, SymphonyConfig]) -> dict[str, OidcProvider]:
+    """Return the OIDC provider of each issuer URL in the nodes' symphony.config, with all nodes that name it.
+
+    An issuer whose URL contains credentials is left out.
+    """
     providers_by_issuer: dict[str, OidcProvider] = {}
     for node_name, config in configs.items():
         issuer = config.oidc.issuer_url
@@ -69,13 +85,7 @@ async def discover_providers(
         if provider is None:
             provider = OidcProvider(issuer, issuer.rstrip("/") + WELL_KNOWN, config.oidc.issuer.where, ())
         providers_by_issuer[issuer] = replace(provider, nodes=(*provider.nodes, node_name))
-    if not providers_by_issuer:
-        what_is_missing = "OIDC issuer in symphony.config" if configs else "symphony.config"
-        return Missing.of(Reason.NOT_GIVEN, detail=what_is_missing)
-    providers = await asyncio.gather(
-        *(discover(provider, authority, seconds) for provider in providers_by_issuer.values())
-    )
-    return Seen(tuple(providers), ", ".join(provider.url for provider in providers))
+    return providers_by_issuer
 
 
 async def discover(provider: OidcProvider, authority: Path | None, seconds: float) -> OidcProvider:

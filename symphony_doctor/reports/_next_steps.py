@@ -46,27 +46,36 @@ def next_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
     if report.pending_restart:
         yield NextStep("To complete the repair", shell_line(*report.pending_restart))
         return
-    # commands that were interrupted earlier
     for interrupted in report.unfinished:
         text = "To continue" if interrupted.command else f"To continue, repeat that `{interrupted.name}`."
         yield NextStep(text, interrupted.command, repairs=True)
-    # a restart cannot continue before the problems are repaired, so the offers must follow it
-    can_continue_now = any(
-        interrupted.name != "restart" or not _has_problems(report) for interrupted in report.unfinished
-    )
-    if can_continue_now:
-        return
-    # the commands that repair the problems, or collect missing evidence
+    if not _can_continue_unfinished_work(report):
+        yield from _new_steps(report, is_healthy=is_healthy)
+
+
+def _can_continue_unfinished_work(report: Report) -> bool:
+    """Tell whether an interrupted command can be continued now. A restart must wait until the problems are repaired."""
+    return any(interrupted.name != "restart" or not _has_problems(report) for interrupted in report.unfinished)
+
+
+def _new_steps(report: Report, *, is_healthy: bool) -> Iterator[NextStep]:
+    """Yield the commands that repair the problems or collect evidence, and then a way to get more access."""
     offers = list(_offers(report))
     yield from offers
-    # Setting up access restarts a node, and a few selected checks do not show that this is a good time for it.
-    # A report with problems has a `credentials_command` only if these problems can wait.
-    is_good_time = (is_healthy or _has_problems(report)) and not report.is_narrowed
-    if report.credentials_command and is_good_time:
+    if report.credentials_command and _is_good_time_to_set_up_access(report, is_healthy=is_healthy):
         state = "is healthy" if is_healthy else "has no error"
         yield NextStep(f"While the cluster {state}, set up access", shell_line(*report.credentials_command))
     elif not offers and report.lacks_access:
         yield from _other_ways_to_see_more(report)
+
+
+def _is_good_time_to_set_up_access(report: Report, *, is_healthy: bool) -> bool:
+    """Tell whether a report that has a ``credentials_command`` should recommend it, although it restarts a node.
+
+    A report of only a few selected checks does not show that a restart is harmless. Problems are not a reason against
+    it, because a report with problems has that command only if they can wait.
+    """
+    return (is_healthy or _has_problems(report)) and not report.is_narrowed
 
 
 def _offers(report: Report) -> Iterator[NextStep]:
@@ -104,12 +113,7 @@ def repair_step(report: Report) -> NextStep | None:
     """
     # the root causes, whose remedies offer one common `fix` command wherever that is possible
     problems = [root for root in report.with_one_repair().roots if root.severity > Severity.INFO]
-    codes_by_command: dict[str, list[str]] = {}
-    for problem in problems:
-        for remedy in problem.finding.remedies:
-            # a choice is offered only together with its explanation
-            if remedy.fix_arguments and not remedy.is_choice:
-                codes_by_command.setdefault(remedy.fix_command, []).append(problem.code)
+    codes_by_command = _codes_by_fix_command(problems)
     if not codes_by_command:
         return None
     first_command = next(iter(codes_by_command))
@@ -120,6 +124,19 @@ def repair_step(report: Report) -> NextStep | None:
     if report.is_interactive:
         text += " (asks before changes)"
     return NextStep(text, first_command, repairs=True)
+
+
+def _codes_by_fix_command(problems: list[ReportedFinding]) -> dict[str, list[str]]:
+    """Return each `fix` command in the remedies of some problems, with the check codes of the problems it repairs.
+
+    Remedies that the operator must choose are left out, because a choice is offered only with its explanation.
+    """
+    codes_by_command: dict[str, list[str]] = {}
+    for problem in problems:
+        for remedy in problem.finding.remedies:
+            if remedy.fix_arguments and not remedy.is_choice:
+                codes_by_command.setdefault(remedy.fix_command, []).append(problem.code)
+    return codes_by_command
 
 
 def _origin_lines(report: Report, origin: CommandHost) -> Iterator[str]:

@@ -127,25 +127,30 @@ def _fitting_columns(records: list[dict[str, str]], width: int) -> list[str]:
     """
     # tabulate pads each header with two spaces, and puts two between columns
     padding = 2
-    widths = {}
-    for column in _COLUMNS:
-        widest_cell = max(len(record[column]) for record in records)
-        widths[column] = max(len(column) + padding, widest_cell) + padding
+    widths = {column: _column_width(records, column, padding) for column in _COLUMNS}
+
+    def table_width_without(hidden: set[str]) -> int:
+        return sum(widths[column] for column in _COLUMNS if column not in hidden) - padding
+
     hidden = {"faulty"}
     for dispensable in _DISPENSABLE:
-        table_width = sum(widths[column] for column in _COLUMNS if column not in hidden) - padding
-        if table_width > width:
+        if table_width_without(hidden) > width:
             hidden.add(dispensable)
             if dispensable == "others" and any(record["faulty"] for record in records):
                 hidden.remove("faulty")
     return [column for column in _COLUMNS if column not in hidden]
 
 
+def _column_width(records: list[dict[str, str]], column: str, padding: int) -> int:
+    """Return the width of a column: its padded header or its widest cell, and the space before the next column."""
+    widest_cell = max(len(record[column]) for record in records)
+    return max(len(column) + padding, widest_cell) + padding
+
+
 def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
     """Return the cells of one stream, in the order of ``_COLUMNS``. ``nodes`` are the names of all nodes."""
     state = row.stream.state
     placement = row.placement
-    leader = ", ".join(row.stream.leaders) or ("NONE" if placement.has_leader is False else "unknown")
 
     replica_by_node = dict(zip(nodes, placement.copies, strict=True))
     followers = [
@@ -154,21 +159,31 @@ def _cells(row: StreamRow, nodes: list[str]) -> list[str]:
     faulty = [_replica_text(node, copy) for node, copy in replica_by_node.items() if copy.state in FAULTY]
     outside_cluster = [f"{name} (not a node)" for name in placement.elsewhere]
 
-    nodes_with_directory = sorted(row.stream.directories)
-    is_on_all_disks = nodes_with_directory and len(nodes_with_directory) == len(nodes)
-    on_disk = "all" if is_on_all_disks else ", ".join(nodes_with_directory)
     return [
         "!" if row.is_faulty else "",
         one_line(row.stream.name),
         _replica_count_text(row),
-        one_line(leader),
+        one_line(_leader_text(row)),
         one_line(", ".join((*followers, *outside_cluster))),
         one_line(", ".join((*faulty, *outside_cluster))),
         f"{state.messages:,}" if state is not None else "",
         size_words(state.stored_bytes, is_short=True) if state is not None else "",
         row.consumers,
-        one_line(on_disk),
+        one_line(_on_disk_text(row, node_count=len(nodes))),
     ]
+
+
+def _leader_text(row: StreamRow) -> str:
+    if leaders := ", ".join(row.stream.leaders):
+        return leaders
+    return "NONE" if row.placement.has_leader is False else "unknown"
+
+
+def _on_disk_text(row: StreamRow, node_count: int) -> str:
+    """Name the nodes that have a directory of the stream, or return "all" if every node has one."""
+    nodes_with_directory = sorted(row.stream.directories)
+    is_on_all_disks = nodes_with_directory and len(nodes_with_directory) == node_count
+    return "all" if is_on_all_disks else ", ".join(nodes_with_directory)
 
 
 def _replica_count_text(row: StreamRow) -> str:

@@ -191,28 +191,36 @@ def open_backup(path: Path, up_to: datetime | None = None) -> Backup:
     An incomplete backup is opened only if the user names its folder or its exact time. No older backup is opened in
     place of a damaged one. Raises ``BadBackupError``.
     """
-    newest_incomplete = None
-    first_error = ""
     list_hint = f"To see all backups, run: {shell_line('symphony-doctor', 'backup', 'list', str(path))}"
-    # newest first. `listed.backup` is None if its manifest cannot be read, and `listed.reason` says why
-    for listed in list_backups(path):
+    passed_over = []
+    for listed in list_backups(path):  # newest first
         if up_to is not None and listed.started_at > up_to:
             continue
         is_named = listed.folder == path
         is_requested = is_named or listed.started_at == up_to
-        # a suffix on the name of the folder marks a backup that is not complete
-        is_incomplete = bool(listed.folder.suffix) or listed.state == "incomplete"
-        if is_incomplete and not is_requested:
-            # remember it for the error message, in case no complete backup follows
-            newest_incomplete = newest_incomplete or listed.backup
-            first_error = first_error or listed.reason
+        if _is_incomplete(listed) and not is_requested:
+            passed_over.append(listed)
             continue
-        if listed.backup is None:
+        if listed.backup is None:  # its manifest cannot be read
             raise BadBackupError(listed.reason if is_named else f"{listed.reason}. {list_hint}")
         return Backup(listed.folder, listed.backup.manifest, is_default=not is_named and up_to is None)
+    raise BadBackupError(_why_no_backup(path, up_to, passed_over, list_hint))
 
+
+def _is_incomplete(listed: Listed) -> bool:
+    # a suffix on the name of the folder marks a backup that is not complete
+    return bool(listed.folder.suffix) or listed.state == "incomplete"
+
+
+def _why_no_backup(path: Path, up_to: datetime | None, incomplete: list[Listed], list_hint: str) -> str:
+    """Return the error message for a directory that has no complete backup, but maybe ``incomplete`` ones.
+
+    It names the newest incomplete backup that can be read. If none can be read, it says why.
+    """
     until = f" up to {up_to:%Y-%m-%d %H:%M:%S %Z}" if up_to else ""
     no_backup = f"{path} has no complete backup{until}"
-    if newest_incomplete:
-        raise BadBackupError(f"{no_backup}. To use an incomplete one, specify {newest_incomplete.folder}")
-    raise BadBackupError(first_error or f"{no_backup}. {list_hint}")
+    for listed in incomplete:  # newest first
+        if listed.backup:
+            return f"{no_backup}. To use an incomplete one, specify {listed.backup.folder}"
+    reasons = (listed.reason for listed in incomplete if listed.reason)
+    return next(reasons, f"{no_backup}. {list_hint}")

@@ -91,14 +91,19 @@ _PUBLIC_SETTINGS: Final = frozenset({("host",), ("name",), ("server_name",), ("u
 def _named_collections(seen: Observation) -> Iterator[tuple[StreamDirectory | AccountFile | StreamConfig, ...]]:
     """Yield the collections in an observation whose items users have named: streams and account files."""
     if isinstance(seen, NodeFiles):
-        if isinstance(seen.stream_directories, Seen):
-            yield seen.stream_directories.value
-        if isinstance(seen.account_files, Seen):
-            yield seen.account_files.value
-        if isinstance(seen.store, Seen) and isinstance(seen.store.value.meta, Seen):
-            assignments = seen.store.value.meta.value.assignments or ()
-            yield tuple(assignment.config for assignment in assignments if assignment.config is not None)
+        yield from _named_collections_in_files(seen)
     elif isinstance(seen, StreamListing) and isinstance(seen.streams, Seen):
         yield tuple(stream.config for stream in seen.streams.value)
     elif isinstance(seen, ServerAnswers) and isinstance(seen.jetstream, Seen):
         yield tuple(stream.config for stream in seen.jetstream.value.streams)
+
+
+def _named_collections_in_files(files: NodeFiles) -> Iterator[tuple[StreamDirectory | AccountFile | StreamConfig, ...]]:
+    """Yield a node's stream directories, its account files, and the streams that its meta group has assigned."""
+    if isinstance(files.stream_directories, Seen):
+        yield files.stream_directories.value
+    if isinstance(files.account_files, Seen):
+        yield files.account_files.value
+    if isinstance(files.store, Seen) and isinstance(files.store.value.meta, Seen):
+        assignments = files.store.value.meta.value.assignments or ()
+        yield tuple(assignment.config for assignment in assignments if assignment.config is not None)

@@ -14,6 +14,7 @@ from symphony_doctor.formats.host_port import host_port
 from symphony_doctor.model.certificate import Port
 from symphony_doctor.model.client_path import Endpoint, PathSource, Protocol
 from symphony_doctor.model.cluster import Cluster, Node
+from symphony_doctor.model.configuration import NatsConfig
 from symphony_doctor.model.evidence import Missing, Reason, Seen, State
 from symphony_doctor.model.listeners import ALL_INTERFACES, LOOPBACK_HOSTS
 from symphony_doctor.model.load_balancer import Balancing, Forwarding, Layer, ProxyListener, Service
@@ -96,19 +97,25 @@ def _public_targets(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]
         # a given address stays a given one, and gains the name of the file that has it too
         first = by_endpoint.get(target.endpoint, target)
         by_endpoint[target.endpoint] = replace(first, file=target.file)
-    if any(url.protocol is Protocol.WEBSOCKET for url in urls):
-        return list(by_endpoint.values())
+    if not any(url.protocol is Protocol.WEBSOCKET for url in urls):
+        for websocket in _usual_websockets(urls, balancer_targets):
+            by_endpoint.setdefault(websocket, Target(PathSource.USUAL, websocket))
+    return list(by_endpoint.values())
 
+
+def _usual_websockets(urls: Sequence[Endpoint], balancer_targets: Sequence[Target]) -> Iterator[Endpoint]:
+    """Yield the address at which the WebSocket usually is, for each UI address among ``urls``.
+
+    If a load balancer is known to forward WebSockets at a certain path, the address gets that path.
+    """
     websockets = (target.endpoint for target in balancer_targets if target.endpoint.protocol is Protocol.WEBSOCKET)
-    # the usual WebSocket address gets the path that a load balancer is known to forward, if there is one
     forwarded_path = next((websocket.path for websocket in websockets), "/")
     for url in urls:
         if url.protocol is Protocol.HTTP:
             websocket = url.usual_websocket
             if forwarded_path != "/":
                 websocket = replace(websocket, path=forwarded_path)
-            by_endpoint.setdefault(websocket, Target(PathSource.USUAL, websocket))
-    return list(by_endpoint.values())
+            yield websocket
 
 
 def _with_ready_path(endpoint: Endpoint) -> Endpoint:
@@ -176,19 +183,25 @@ def _best_targets(
     for frontend in frontends:
         machine_names += _usable_names(frontend.listener, is_here=is_here)
     machine_names += [url.host for url in urls]
-    tcp_ports = {frontend.listener.port for frontend in frontends if frontend.forwarding.layer is Layer.TCP}
+    effective_frontends = _without_hidden_frontends(frontends)
 
     for service in Service:
-        targets = []
-        for frontend in frontends:
-            # on a port with both kinds of frontend, only the TCP one counts
-            is_hidden_by_tcp = frontend.forwarding.layer is not Layer.TCP and frontend.listener.port in tcp_ports
-            if frontend.service is service and not is_hidden_by_tcp:
-                targets.append(_frontend_target(cluster, frontend, machine_names, is_here=is_here))
+        of_service = (frontend for frontend in effective_frontends if frontend.service is service)
+        targets = [_frontend_target(cluster, frontend, machine_names, is_here=is_here) for frontend in of_service]
         # an obstacle is a reason why the address cannot be tested. Among equals, `min` keeps the preferred order
         best = min(filter(None, targets), key=lambda target: target.obstacle is not None, default=None)
         if best is not None:
             yield best
+
+
+def _without_hidden_frontends(frontends: Sequence[_Frontend]) -> list[_Frontend]:
+    """Leave out each HTTP frontend on a port that also has a TCP frontend. On such a port, only the TCP one counts."""
+    tcp_ports = {frontend.listener.port for frontend in frontends if frontend.forwarding.layer is Layer.TCP}
+    return [
+        frontend
+        for frontend in frontends
+        if frontend.forwarding.layer is Layer.TCP or frontend.listener.port not in tcp_ports
+    ]
 
 
 def _usable_names(listener: ProxyListener, *, is_here: bool) -> list[str]:
@@ -213,24 +226,46 @@ def _frontend_target(
         return None
     if listener.expects_proxy_protocol:
         return None  # only another proxy can connect to it
-    bound_host = "" if listener.host in ALL_INTERFACES else listener.host
-    address = bound_host or ("127.0.0.1" if is_here else "")
+    address = _address_to_connect_to(listener.host, is_here=is_here)
     name = _name_to_request(frontend, machine_names, address, is_here=is_here)
     if name is None:
         return None
 
-    # a plain TCP forwarding, which adds neither TLS nor a PROXY header, lets clients see the TLS of the nodes
-    passes_tls_through = forwarding.layer is Layer.TCP and service is Service.WEBSOCKET and not forwarding.wrappers
-    has_tls = listener.tls or (passes_tls_through and any(map(_has_websocket_tls, cluster.nodes)))
+    has_tls = listener.tls or _shows_tls_of_nodes(cluster, frontend)
     endpoint = Endpoint(_PROTOCOLS[service], name, listener.port, has_tls, path)
     # the name does not make a valid URL
     if name and parse_endpoint(endpoint.url) is None:
         return None
-    is_loopback = (address or name) in LOOPBACK_HOSTS or address.startswith("127.")
-    if not is_here and (not name or is_loopback):
+    if not is_here and not _is_reachable_from_other_machines(name, address):
         why = Missing.of(Reason.NOT_GIVEN, detail="public address (--url)")
         return Target(PathSource.PROXY_FILE, endpoint, obstacle=why)
     return Target(PathSource.PROXY_FILE, endpoint, address)
+
+
+def _address_to_connect_to(listening_host: str, *, is_here: bool) -> str:
+    """Return the address that a listener is bound to.
+
+    For a listener on all interfaces, return loopback if it is on this machine, and otherwise an empty string.
+    """
+    if listening_host and listening_host not in ALL_INTERFACES:
+        return listening_host
+    return "127.0.0.1" if is_here else ""
+
+
+def _shows_tls_of_nodes(cluster: Cluster, frontend: _Frontend) -> bool:
+    """Tell whether clients of a load balancer's frontend get the TLS of the nodes' own WebSocket ports.
+
+    They do if it forwards plain TCP, and adds neither TLS nor a PROXY header on the way to the nodes.
+    """
+    service, forwarding, _ = frontend
+    passes_tls_through = forwarding.layer is Layer.TCP and service is Service.WEBSOCKET and not forwarding.wrappers
+    return passes_tls_through and any(map(_has_websocket_tls, cluster.nodes))
+
+
+def _is_reachable_from_other_machines(name: str, address: str) -> bool:
+    """Tell whether a listener has a host ``name`` to request, and is not on loopback. ``address`` may be empty."""
+    is_loopback = (address or name) in LOOPBACK_HOSTS or address.startswith("127.")
+    return bool(name) and not is_loopback
 
 
 def _path_to_request(service: Service, forwarding: Forwarding) -> str | None:
@@ -338,17 +373,12 @@ def _websocket_host(node: Node, cluster: Cluster, outside: AddressMap, bound_hos
 
 
 def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Target]:
-    """Yield the addresses that servers advertise to clients, each with the node that it is known to belong to.
+    """Yield the addresses that servers advertise to clients, each with the node that owns it, if that is known.
 
-    The address of a node that does not respond is omitted, so that it costs no second timeout.
-
-    That node is the owner of the address. An address without an owner is yielded only if all nodes respond, and none of
-    the containers has its own network. A loopback address of another machine is yielded with the reason why it cannot
-    be tested. ``outside`` has the containers of the nodes.
+    The address of a node that does not respond is omitted, so that it costs no second timeout. A loopback address of
+    another machine is yielded with the reason why it cannot be tested. ``outside`` has the containers of the nodes.
     """
-    # an address without an owner may be that of a server that hangs, or be valid only among containers
-    has_container_network = any(container.own_network for container in outside.containers.values())
-    may_try_without_owner = all(map(_responds, cluster.nodes)) and not has_container_network
+    may_try_without_owner = _may_try_unassigned_addresses(cluster, outside)
     for endpoint in _advertised_endpoints(cluster)[:_MAX_TARGETS]:
         is_loopback = endpoint.host in LOOPBACK_HOSTS
         owners = [node for node in cluster.nodes if _only_address(node) == endpoint]
@@ -359,6 +389,16 @@ def _advertised_targets(cluster: Cluster, outside: AddressMap) -> Iterator[Targe
             yield Target(PathSource.ADVERTISED, endpoint, node=node.name, obstacle=refusal)
         if not owners and may_try_without_owner and not is_loopback:
             yield Target(PathSource.ADVERTISED, endpoint)
+
+
+def _may_try_unassigned_addresses(cluster: Cluster, outside: AddressMap) -> bool:
+    """Tell whether to test advertised addresses of which it is unknown to which node they belong.
+
+    If a node does not respond, such an address may be that node's, and would cost a timeout. If a container has its
+    own network, the address may be valid only among the containers.
+    """
+    has_container_network = any(container.own_network for container in outside.containers.values())
+    return all(map(_responds, cluster.nodes)) and not has_container_network
 
 
 def _advertised_endpoints(cluster: Cluster) -> list[Endpoint]:
@@ -383,9 +423,12 @@ def _only_address(node: Node) -> Endpoint | None:
     # without VARZ, nats.config shows whether there is only one address, and the greeting shows which
     if isinstance(node.greeting, Missing) or isinstance(node.nats_config, Missing):
         return None
-    config = node.nats_config.value
     urls = node.greeting.value.connect_urls
-    is_bound = config.client is not None and (config.client.host or "") not in ALL_INTERFACES
-    has_one_address = is_bound or any(setting.path == ("client_advertise",) for setting in config.settings)
     # a server lists its own address first
-    return parse_endpoint(urls[0], "nats") if has_one_address and urls else None
+    return parse_endpoint(urls[0], "nats") if _advertises_one_address(node.nats_config.value) and urls else None
+
+
+def _advertises_one_address(config: NatsConfig) -> bool:
+    """Tell whether a server advertises a single client address: it listens on one host, or sets client_advertise."""
+    is_bound = config.client is not None and (config.client.host or "") not in ALL_INTERFACES
+    return is_bound or any(setting.path == ("client_advertise",) for setting in config.settings)

@@ -33,11 +33,7 @@ async def prepare_tunnels(
 
     ``files`` is what was read of the nodes. The doctor is "outside" if all nodes are on other machines.
     """
-    addresses = hosts.addresses
-    ssh_hosts = {node.place: node.host for node in nodes if isinstance(node.host, SshHost)}
-    other_machines = {
-        place: host for place, host in ssh_hosts.items() if addresses.get(place, host.host) not in LOOPBACK_HOSTS
-    }
+    other_machines = _ssh_hosts_on_other_machines(nodes, hosts)
     if not other_machines:
         return
     tunnels = open_tunnels(hosts.environment, is_outside=len(other_machines) == len(nodes))
@@ -54,6 +50,13 @@ async def prepare_tunnels(
     if tunnels.is_outside:
         work.append(tunnels.start())
     await asyncio.gather(*work)
+
+
+def _ssh_hosts_on_other_machines(nodes: Sequence[NodeDirectory], hosts: NodeHosts) -> dict[str, SshHost]:
+    """Return the SSH host of each node that is on another machine, by the node's place. SSH to loopback is not."""
+    addresses = hosts.addresses
+    ssh_hosts = {node.place: node.host for node in nodes if isinstance(node.host, SshHost)}
+    return {place: host for place, host in ssh_hosts.items() if addresses.get(place, host.host) not in LOOPBACK_HOSTS}
 
 
 def _reached_nodes(ssh_hosts: Mapping[str, SshHost], files: Sequence[NodeFiles], hosts: NodeHosts) -> list[ReachedNode]:

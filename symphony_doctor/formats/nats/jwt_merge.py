@@ -14,10 +14,16 @@ _ABSENT: Final = object()
 def merged_claims(base: Jwt | None, overwritten: Sequence[Jwt], last: Jwt) -> dict[str, Any]:
     """Return the claims of an account's ``last`` update, with the lost changes of earlier updates merged in.
 
-    The doctor's own JWT has ``overwritten`` these earlier updates of another writer. ``base`` is the JWT before all of
-    them. A writer that starts from the resolvers' copy can have built on the doctor's JWT, and so lacks its own earlier
-    changes. The doctor's tags in its updates show that. The last update of any other writer is complete, and only gets
-    the earlier revocations, which must never be lost.
+    Another writer has updated the account several times, starting from ``base``, and the doctor's own JWT has
+    replaced the
+    updates in ``overwritten``. Some writers read the account from the resolvers before each update. Such a writer
+    may have
+    read the doctor's JWT, and its last update then lacks its own earlier changes, so these are merged back in. It is
+    recognised by the doctor's tags in its updates.
+
+    Any other writer has all its changes in its last update. Only the earlier revocations are added to that, because
+    a
+    revocation must never be lost.
     """
     updates = (*overwritten, last)
     writer_reads_resolvers = any(DOCTOR_TAG in str(claims_of(update)["nats"].get("tags")) for update in updates)
@@ -29,11 +35,15 @@ def merged_claims(base: Jwt | None, overwritten: Sequence[Jwt], last: Jwt) -> di
         if base is not None and writer_reads_resolvers:
             # a three-way merge, in which the later update wins a conflict
             claims = _merge(claims_of(base), claims_of(earlier), claims)
-        # keep each revocation that the earlier update has added, with the later time if both have one
-        for user, revoked_at in set(earlier.revocations) - base_revocations:
-            revocations = claims["nats"].get("revocations") or {}
-            claims["nats"]["revocations"] = revocations | {user: max(revoked_at, revocations.get(user, 0))}
+        _add_revocations(claims, set(earlier.revocations) - base_revocations)
     return claims | signing_claims
+
+
+def _add_revocations(claims: dict[str, Any], added: set[tuple[str, int]]) -> None:
+    """Add pairs of user and revocation time to the claims. If a user is revoked already, the later time wins."""
+    for user, revoked_at in added:
+        revocations = claims["nats"].get("revocations") or {}
+        claims["nats"]["revocations"] = revocations | {user: max(revoked_at, revocations.get(user, 0))}
 
 
 def _merge(original: Any, earlier: Any, later: Any) -> Any:  # noqa: ANN401 - JSON
@@ -47,16 +57,20 @@ def _merge(original: Any, earlier: Any, later: Any) -> Any:  # noqa: ANN401 - JS
     if later == original:
         return earlier
     if isinstance(earlier, dict) and isinstance(later, dict):
-        original_fields = original if isinstance(original, dict) else {}
-        merged = {}
-        for name in {**later, **earlier}:
-            value = _merge(original_fields.get(name, _ABSENT), earlier.get(name, _ABSENT), later.get(name, _ABSENT))
-            if value is not _ABSENT:
-                merged[name] = value
-        return merged
+        return _merge_objects(original if isinstance(original, dict) else {}, earlier, later)
     if isinstance(earlier, list) or isinstance(later, list):
         return _merge_lists(_as_list(original), _as_list(earlier), _as_list(later))
     return later
+
+
+def _merge_objects(original: dict[str, Any], earlier: dict[str, Any], later: dict[str, Any]) -> dict[str, Any]:
+    """Merge two changed versions of a JSON object key by key. A key whose merged value is absent is left out."""
+    merged = {}
+    for name in {**later, **earlier}:
+        value = _merge(original.get(name, _ABSENT), earlier.get(name, _ABSENT), later.get(name, _ABSENT))
+        if value is not _ABSENT:
+            merged[name] = value
+    return merged
 
 
 def _as_list(value: object) -> list[Any]:

@@ -360,11 +360,7 @@ def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Ite
         last_entries = {canonical_key(entry.key): entry for entry in value.entries}
         for key, entry in sorted(last_entries.items()):
             inner_rule = rule.inside(entry.key) if isinstance(rule, Block) else None
-            shown_key = key
-            if not _is_option_name(entry.key, rule):
-                # a key that the user has chosen is shown as a name only in an allowed block, such as accounts
-                key_shape = None if inner_rule is None else Shape.NAME
-                shown_key, _ = show((), key, key_shape)
+            shown_key = key if _is_option_name(entry.key, rule) else _show_user_key(key, inner_rule, show)
             yield from _flatten(entry.value, (*path, shown_key), inner_rule, show)
     elif isinstance(value, Array):
         for index, item in enumerate(value.items):
@@ -373,6 +369,13 @@ def _flatten(value: Value, path: tuple[str, ...], rule: Rule, show: Show) -> Ite
         text = _normalized_text(path[-1], value.value)
         shown_text, is_masked = show(path, text, rule)
         yield Setting(path, shown_text, str(value.position), is_masked)
+
+
+def _show_user_key(key: str, rule_of_value: Rule, show: Show) -> str:
+    """Return a key that the user has chosen, such as an account name, masked unless the allowlist has a rule for it."""
+    key_shape = None if rule_of_value is None else Shape.NAME
+    shown_key, _ = show((), key, key_shape)
+    return shown_key
 
 
 def _is_option_name(key: str, rule: Rule) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Set as AbstractSet
 from functools import partial
 from typing import Final
 
@@ -155,7 +156,13 @@ class _Reader:
         cookie = self._last_setting(backend, "cookie")
         if cookie is None or layer is not Layer.HTTP:
             return self._affinity_of_balance(self._last_setting(backend, "balance"))
-        # each server needs its own value of the cookie, unless HAProxy generates the values
+        return self._affinity_of_cookie(backend, cookie)
+
+    def _affinity_of_cookie(self, backend: Section, cookie: Line) -> Evidence[str]:
+        """Return the ``cookie`` setting of a backend, or why it does not keep a client on one server.
+
+        Each server needs its own value of the cookie, unless HAProxy generates the values (``dynamic``).
+        """
         without_value = [
             line.where for line in backend.lines if line.starts("server") and "cookie" not in line.words[3:]
         ]
@@ -209,18 +216,21 @@ class _Reader:
 
     def _wrappers(self, section: Section) -> Iterator[tuple[Wrapper, str]]:
         """Yield TLS and PROXY if the backend uses them toward a server, each with the first such server's line."""
-        default_options: list[str] = []
-        for line in self._lines(section):
-            if line.starts("default-server"):
-                default_options += line.words[1:]
+        default_options = self._default_server_options(section)
         servers = [line for line in section.lines if line.starts("server")]
         for wrapper, enabling in ((Wrapper.TLS, {"ssl"}), (Wrapper.PROXY, _SEND_PROXY)):
-            disabling = {f"no-{option}" for option in enabling}
             for server in servers:
-                options = {*default_options, *server.words[3:]}
-                if enabling & options and not disabling & options:
+                if _is_enabled(enabling, options={*default_options, *server.words[3:]}):
                     yield wrapper, server.where
                     break
+
+    def _default_server_options(self, section: Section) -> list[str]:
+        """Return the words of all ``default-server`` lines that apply to a section."""
+        options: list[str] = []
+        for line in self._lines(section):
+            if line.starts("default-server"):
+                options += line.words[1:]
+        return options
 
     def _handshake_blockers(self, lines: Iterable[Line], where: str) -> Evidence[tuple[Obstacle, ...]]:
         """Return the header rules that break a WebSocket handshake, which HAProxy otherwise forwards.
@@ -255,6 +265,12 @@ class _Reader:
         shown = list(rule.words[:3])
         shown += [self.redact(header_value(value)) for value in rule.words[3:4]]
         return " ".join(shown)
+
+
+def _is_enabled(enabling: AbstractSet[str], options: set[str]) -> bool:
+    """Tell whether a server's options have an ``enabling`` one, such as ssl, and no negation of any, such as no-ssl."""
+    disabling = {f"no-{option}" for option in enabling}
+    return bool(enabling & options) and not disabling & options
 
 
 def _certificate_base(sections: tuple[Section, ...]) -> str:

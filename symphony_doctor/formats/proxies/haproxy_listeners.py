@@ -33,13 +33,7 @@ def entrance(
     The path is ``None`` if none is certain. ``certificate_base`` is the value of ``crt-base``.
     """
     conditions = [line.words[2:] for line in front.lines if line.starts("use_backend", backend)]
-    # for each `use_backend` rule of this backend, the host names and a path that meet its condition
-    routes = [_route(front, condition, redact) for condition in conditions]
-    is_default_backend = not conditions or any(line.starts("default_backend", backend) for line in front.lines)
-    if is_default_backend:
-        route = _Route(names=(), path="/")
-    else:
-        route = next((candidate for candidate in routes if candidate.path), routes[0])
+    route = _route_to_backend(front, backend, conditions, redact)
     binds = (line for line in front.lines if line.starts("bind") and len(line.words) > 1)
     listeners = []
     for bind in binds:
@@ -57,6 +51,21 @@ def entrance(
             )
             listeners.append(listener)
     return tuple(listeners), route.path
+
+
+def _route_to_backend(
+    front: Section, backend: str, conditions: Sequence[Sequence[str]], redact: Callable[[str], str]
+) -> _Route:
+    """Return the host names and a path with which a request reaches a backend through a frontend.
+
+    ``conditions`` are those of the ``use_backend`` rules for this backend. The first rule with a certain path is
+    preferred. The default backend needs no rule: it is reached with any host name, at the path /.
+    """
+    routes = [_route(front, condition, redact) for condition in conditions]
+    is_default_backend = not conditions or any(line.starts("default_backend", backend) for line in front.lines)
+    if is_default_backend:
+        return _Route(names=(), path="/")
+    return next((route for route in routes if route.path), routes[0])
 
 
 def _certificate_files(bind: Line, certificate_base: str) -> Iterator[str]:
@@ -89,10 +98,7 @@ def _route(front: Section, condition: Sequence[str], redact: Callable[[str], str
     names: tuple[str, ...] = ()
     path = "/"
     is_certain = True
-    first_alternative, *_ = re.split(r" (?:or|\|\|) ", " ".join(condition[1:]))
-    # each term of the condition is a test in braces, or the name of an ACL that the frontend defines
-    for inline_test, acl_name in _TERM.findall(first_alternative):
-        tests = [inline_test.split()] if inline_test else _acl_tests(front, acl_name)
+    for tests in _terms_of_first_alternative(front, condition):
         # a test is the name of what HAProxy fetches from the request, then flags and values
         fetch, *arguments = tests[0] if tests and tests[0] else [""]
         if _HANDSHAKE_FETCH.fullmatch(fetch.lower()):
@@ -108,6 +114,16 @@ def _route(front: Section, condition: Sequence[str], redact: Callable[[str], str
         else:
             is_certain = False
     return _Route(names, plain_path(path, redact) if is_certain else None)
+
+
+def _terms_of_first_alternative(front: Section, condition: Sequence[str]) -> Iterator[Sequence[Sequence[str]]]:
+    """Yield the tests of each term of a condition, up to its first ``or``. Each test is a list of words.
+
+    A term is either one test in braces, or the name of an ACL, for which the frontend can define several tests.
+    """
+    first_alternative, *_ = re.split(r" (?:or|\|\|) ", " ".join(condition[1:]))
+    for inline_test, acl_name in _TERM.findall(first_alternative):
+        yield [inline_test.split()] if inline_test else _acl_tests(front, acl_name)
 
 
 def _acl_tests(front: Section, name: str) -> Sequence[Sequence[str]]:

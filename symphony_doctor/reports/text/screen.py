@@ -5,7 +5,7 @@ A pipe gets the same lines without colours. Everything from the cluster has pass
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final
 
@@ -106,45 +106,66 @@ def _fitting_body(
 ) -> ReportPage:
     """Return the most detailed body that has at most ``max_rows`` rows.
 
-    Parts are omitted in the order of ``Omitted``, the least important first. If the body does not fit even then,
-    it scrolls in any case, and only the usual parts are omitted.
-
-    ``Omitted`` numbers the parts from 1. The usual parts are the manual steps that a command replaces; with a single
-    fault, also the areas, the related findings and the fallbacks.
+    Any report may omit the usual parts: the manual steps that a command replaces, and with a single fault also the
+    areas, the related findings and the fallbacks. A report of a few faults at a terminal may omit every part, but only
+    if that makes it fit. If it scrolls in any case, it omits just the usual parts.
     """
     fault_count = sum(not problem.is_note for problem in problems)
     last_usual_part = Omitted.FALLBACKS if fault_count == 1 else Omitted.MANUAL_STEPS
-    # Only a few faults at a terminal give up more than that. A pipe has no height, and its reader cannot add -v
+    # output to a pipe omits no more than usual: a pipe has no height, and its reader cannot add -v
     may_omit_more = report.is_interactive and 0 < fault_count <= _FEW_FAULTS
-    last_part = max(Omitted) if may_omit_more else last_usual_part
     if fault_count:
-        # the remedy of a note would distract from the repair
-        problems = [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
+        problems = _without_repairs_of_notes(problems)
     areas = _relevant_areas(report)
 
     def body_without(parts: Collection[Omitted]) -> ReportPage:
         shown = shortened(problems, next_steps, parts)
         return _body(report, shown, _remaining_areas(areas, parts), width, 0, is_dense=Omitted.SPACING in parts)
 
-    # omit one more part at a time, until the body fits or the last allowed part is gone
+    page, omitted = _omit_until_it_fits(body_without, max(Omitted) if may_omit_more else last_usual_part, max_rows)
+    if page.rows() <= max_rows:
+        return _bring_back_what_fits(body_without, page, omitted, max_rows)
+    if may_omit_more:
+        return body_without([part for part in omitted if part <= last_usual_part])
+    return page
+
+
+def _without_repairs_of_notes(problems: Sequence[Problem]) -> list[Problem]:
+    """Remove the repairs of mere notes, which would distract from the repair of a fault."""
+    return [replace(problem, repairs=()) if problem.is_note else problem for problem in problems]
+
+
+def _omit_until_it_fits(
+    body_without: Callable[[Collection[Omitted]], ReportPage], last_part: Omitted, max_rows: int
+) -> tuple[ReportPage, list[Omitted]]:
+    """Omit one part after another until a page has at most ``max_rows`` rows, or ``last_part`` is gone too.
+
+    Return the page and the omitted parts. ``Omitted`` numbers the parts from 1, the least important first.
+    """
     omitted: list[Omitted] = []
     page = body_without(omitted)
     while page.rows() > max_rows and last_part not in omitted:
         next_part = Omitted(len(omitted) + 1)
         omitted.append(next_part)
         page = body_without(omitted)
-    if page.rows() > max_rows:
-        usual_parts = [part for part in omitted if part <= last_usual_part]
-        return body_without(usual_parts) if may_omit_more else page
+    return page, omitted
 
-    # omitting the last part can have made room for earlier ones. Try to bring those beyond the fallbacks back, the most
-    # important first
+
+def _bring_back_what_fits(
+    body_without: Callable[[Collection[Omitted]], ReportPage], page: ReportPage, omitted: list[Omitted], max_rows: int
+) -> ReportPage:
+    """Return a page with those of its ``omitted`` parts put back that still fit into ``max_rows`` rows.
+
+    Omitting the last part may have freed enough room for parts that were omitted before it. Only parts that are more
+    important than the fallbacks are tried, the most important first.
+    """
+    still_omitted = set(omitted)
     restorable = [part for part in omitted[:-1] if part > Omitted.FALLBACKS]
     for part in reversed(restorable):
-        longer_page = body_without(set(omitted) - {part})
+        longer_page = body_without(still_omitted - {part})
         if longer_page.rows() <= max_rows:
             page = longer_page
-            omitted.remove(part)
+            still_omitted.remove(part)
     return page
 
 
@@ -170,11 +191,7 @@ def _body(
         page.wrap([(f"Access: {access}", "dim")], hanging=8)
     header_height = page.height
 
-    for text in timeout_lines(report):
-        page.wrap([("TIMEOUT ", SEVERITY_STYLES[Severity.WARNING]), (text, "bold")], hanging=8)
-    for text in access_problems(report):
-        page.begin_problem()
-        page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
+    _add_timeouts_and_access_problems(page, report)
     at_risk = [problem for problem in problems if problem.is_data_at_risk and not problem.is_note]
     page.problems(at_risk, verbose=verbose)
 
@@ -184,18 +201,30 @@ def _body(
         page.blank()
         page.nodes(report)
     page.problems([problem for problem in problems if problem not in at_risk], verbose=verbose)
+    _add_footer(page, report, verbosity)
+    return page
 
+
+def _add_timeouts_and_access_problems(page: ReportPage, report: Report) -> None:
+    for text in timeout_lines(report):
+        page.wrap([("TIMEOUT ", SEVERITY_STYLES[Severity.WARNING]), (text, "bold")], hanging=8)
+    for text in access_problems(report):
+        page.begin_problem()
+        page.wrap([("ACCESS  ", SEVERITY_STYLES[Severity.ERROR]), (text, "bold")], hanging=8)
+
+
+def _add_footer(page: ReportPage, report: Report, verbosity: int) -> None:
+    """Add what follows the problems: the important notices, or with -v all notices. -vv also lists the checks."""
     if verbosity > 1:
         page.blank()
         page.checks(report)
-    if verbose:
+    if verbosity > 0:
         page.blank()
         page.wrap([(made_by(report), "dim")])
         page.notices(footer(report, verbose=True))
     elif important_notices := notices(report):
         page.blank()
         page.notices(important_notices)
-    return page
 
 
 def _add_outline(
@@ -246,20 +275,31 @@ def _conclusion(report: Report, judged: Verdict, width: int, changes: Sequence[s
         page.blank()
         for line in changes:
             page.add((cut(line, page.width), "dim"))
-    # a healthy report keeps to 12 lines: with two next steps or a verdict of two lines, it gives up the empty line
-    is_short_healthy_report = judged.proven and not (report.findings or changes or verbose)
-    has_long_verdict = len(judged.next_steps) > 1 or cell_len(judged.text) >= page.width
-    if not (is_short_healthy_report and has_long_verdict):
+    # a plain healthy report must keep to 12 lines, so it gives up the empty line if its verdict is long
+    is_plain_healthy_report = judged.proven and not (report.findings or changes or verbose)
+    if not (is_plain_healthy_report and _is_long_verdict(judged, page.width)):
         page.blank()
-    # a cluster that is healthy now gets one line on its worst incident of the last 24 hours
-    if incident := earlier_words(report):
-        hints = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
-        fitting_hint = next((hint for hint in hints if cell_len(incident + hint) <= page.width), "")
-        page.add((cut(incident, page.width) + fitting_hint, "yellow"))
+    _add_earlier_incident(page, report)
     page.wrap([(f"{judged.text}.", _verdict_style(judged))])
     for step in judged.next_steps:
         page.next_step(step)
     return page
+
+
+def _is_long_verdict(judged: Verdict, width: int) -> bool:
+    """Tell whether a verdict has several next steps, or needs more than one line."""
+    return len(judged.next_steps) > 1 or cell_len(judged.text) >= width
+
+
+def _add_earlier_incident(page: ReportPage, report: Report) -> None:
+    """Add one line on the worst incident of the last 24 hours, if a cluster that is healthy now had one.
+
+    The line ends with the longest hint at `timeline` that fits.
+    """
+    if incident := earlier_words(report):
+        hints = (f". See {doctor_command('timeline')}.", ". See `timeline`.")
+        fitting_hint = next((hint for hint in hints if cell_len(incident + hint) <= page.width), "")
+        page.add((cut(incident, page.width) + fitting_hint, "yellow"))
 
 
 class ReportPage(Page):
@@ -368,14 +408,19 @@ class ReportPage(Page):
                 self.wrap([(problem.place, "dim")], indent=2)
             self._evidence(problem.evidence)
         self._explained(problem, verbose=verbose)
+        if verbose:
+            self._repairs(problem.repairs, verbose=True)
+        else:
+            self._brief_repairs(problem)
 
+    def _brief_repairs(self, problem: Problem) -> None:
+        """Add the repairs of a problem with a limited number of commands, and without repeating a long repair."""
         repairs = problem.repairs
         omitted_count = 0
-        if not verbose:
-            if problem.has_many:
-                repairs, omitted_count = limit_commands(repairs)
-            repairs = tuple(self._without_repetition(repair, problem.code) for repair in repairs)
-        self._repairs(repairs, verbose=verbose)
+        if problem.has_many:
+            repairs, omitted_count = limit_commands(repairs)
+        repairs = tuple(self._without_repetition(repair, problem.code) for repair in repairs)
+        self._repairs(repairs, verbose=False)
         if omitted_count:
             self.wrap([(f"and the same for {plural(omitted_count, 'more finding')} (-v lists them)", "")], indent=2)
 
@@ -427,28 +472,26 @@ class ReportPage(Page):
     def _repairs(self, repairs: Sequence[Repair], *, verbose: bool) -> None:
         """Add repairs, each with its `fix` commands and its manual steps.
 
-        Fallbacks, for the case that the first repairs do not help, come last. Only -v shows their manual steps.
-
-        The label is "Fix" for the first remedy of a finding, "Or" for an alternative to it, and "Else" for a fallback.
-        The manual steps of an alternative are always shown.
+        Fallbacks, for the case that the first repairs do not help, come last.
         """
         if repairs and not self.is_dense:
             self.blank()
         fallbacks_last = sorted(repairs, key=lambda repair: not repair.is_first)
         for repair, following in zip_longest(fallbacks_last, fallbacks_last[1:]):
-            later_label = "Or" if repair.is_alternative else "Else"
-            self.remedy("Fix" if repair.is_first else later_label, repair, indent=2)
-            shares_command = following and following.is_first and following.fix_commands == repair.fix_commands
-            if shares_command and not repair.by_hand:
-                continue  # the command is shown once, below the following repair
-            # the lead is a sentence that names the machine on which to run the commands
-            if repair.fix_lead and repair.fix_commands:
-                self.wrap([(repair.fix_lead, "")], indent=2)
-            for command in repair.fix_commands:
-                self.add(("    ", ""), (command, "cyan"))
-            shows_manual_steps = repair.is_first or repair.is_alternative or verbose
-            if repair.by_hand and shows_manual_steps:
-                self._by_hand(repair, verbose=verbose)
+            self.remedy(_repair_label(repair), repair, indent=2)
+            if not _shares_command(repair, following):
+                self._commands(repair, verbose=verbose)
+
+    def _commands(self, repair: Repair, *, verbose: bool) -> None:
+        """Add the `fix` commands of a repair, and its manual steps. Those of a fallback are shown only with -v."""
+        # the lead is a sentence that names the machine on which to run the commands
+        if repair.fix_lead and repair.fix_commands:
+            self.wrap([(repair.fix_lead, "")], indent=2)
+        for command in repair.fix_commands:
+            self.add(("    ", ""), (command, "cyan"))
+        shows_manual_steps = repair.is_first or repair.is_alternative or verbose
+        if repair.by_hand and shows_manual_steps:
+            self._by_hand(repair, verbose=verbose)
 
     def _by_hand(self, repair: Repair, *, verbose: bool) -> None:
         """Add the manual steps of a repair. If they are long or folded, only -v shows more than their number."""
@@ -480,6 +523,20 @@ class ReportPage(Page):
         lines = tabulate(rows, headers, tablefmt="plain", disable_numparse=True).split("\n")
         for line, style in zip(lines, ("dim", *(styles or [""] * len(rows))), strict=True):
             self.add(("  ", ""), (line.rstrip(" "), style))
+
+
+def _repair_label(repair: Repair) -> str:
+    """Return "Fix" for the first remedy of a finding, "Or" for an alternative to it, and "Else" for a fallback."""
+    if repair.is_first:
+        return "Fix"
+    return "Or" if repair.is_alternative else "Else"
+
+
+def _shares_command(repair: Repair, following: Repair | None) -> bool:
+    """Tell whether a repair has nothing to show but the command of the ``following`` one, which then shows it once."""
+    if following is None or repair.by_hand:
+        return False
+    return following.is_first and following.fix_commands == repair.fix_commands
 
 
 def _table_width(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> int:

@@ -51,25 +51,39 @@ def shortened(
     first_fault = next((problem for problem in problems if not problem.is_note), None)
     shown = []
     for problem in problems:
-        short = replace(problem, repairs=usual_repairs(problem.repairs))
         if problem.is_note:
-            shown.append(replace(short, details=()) if Omitted.NOTE_DETAILS in omitted else short)
-            continue
-        is_first = problem is first_fault
-        steps_part = Omitted.FIRST_STEPS if is_first else Omitted.LATER_STEPS
-        details_part = Omitted.FIRST_DETAILS if is_first else Omitted.LATER_DETAILS
-        short = replace(short, repairs=_shortened_repairs(short.repairs, next_steps, omitted))
-        if Omitted.RELATED_FINDINGS in omitted:
-            short = replace(short, explained=())
-        if Omitted.CASES in omitted:
-            short = replace(short, title=problem.headline, cases=(), more_cases=0)
-        if steps_part in omitted:
-            folded = (_fold_manual_steps(repair, is_first_problem=is_first) for repair in short.repairs)
-            short = replace(short, repairs=tuple(folded))
-        if details_part in omitted and not _warns_of_loss(problem):
-            short = replace(short, details=())
-        shown.append(short)
+            shown.append(_shortened_note(problem, omitted))
+        else:
+            shown.append(_shortened_fault(problem, next_steps, omitted, is_first=problem is first_fault))
     return shown
+
+
+def _shortened_note(note: Problem, omitted: Collection[Omitted]) -> Problem:
+    short = replace(note, repairs=usual_repairs(note.repairs))
+    return replace(short, details=()) if Omitted.NOTE_DETAILS in omitted else short
+
+
+def _shortened_fault(
+    fault: Problem, next_steps: Sequence[NextStep], omitted: Collection[Omitted], *, is_first: bool
+) -> Problem:
+    """Return a warning or an error without the ``omitted`` parts, and without last resorts.
+
+    The manual steps and the details of a report's first fault are separate parts, so that they can be kept longer than
+    those of later faults. Details that warn of a loss are never omitted.
+    """
+    steps_part = Omitted.FIRST_STEPS if is_first else Omitted.LATER_STEPS
+    details_part = Omitted.FIRST_DETAILS if is_first else Omitted.LATER_DETAILS
+    short = replace(fault, repairs=_shortened_repairs(usual_repairs(fault.repairs), next_steps, omitted))
+    if Omitted.RELATED_FINDINGS in omitted:
+        short = replace(short, explained=())
+    if Omitted.CASES in omitted:
+        short = replace(short, title=fault.headline, cases=(), more_cases=0)
+    if steps_part in omitted:
+        folded = (_fold_manual_steps(repair, is_first_problem=is_first) for repair in short.repairs)
+        short = replace(short, repairs=tuple(folded))
+    if details_part in omitted and not _warns_of_loss(fault):
+        short = replace(short, details=())
+    return short
 
 
 def _warns_of_loss(problem: Problem) -> bool:
@@ -90,29 +104,42 @@ def _shortened_repairs(
 ) -> tuple[Repair, ...]:
     """Return the repairs of a problem without the ``omitted`` parts.
 
-    Commands of the doctor that would compete with the ``next_steps`` at the end of the report are removed or folded.
-
-    A repair is covered if one of the next steps applies it, or must come before it. Folded manual steps are shown only
-    with -v. A fallback is a repair for the case that the first one does not help.
+    A fallback is a repair for the case that the first one does not help. ``next_steps`` end the report.
     """
-    short_repairs = []
-    for repair in repairs:
-        if is_covered(repair, next_steps):
-            short = _without_commands(repair, next_steps, omitted)
-        else:
-            is_replaced_by_fix = bool(repair.fix_commands) and Omitted.MANUAL_STEPS in omitted
-            short = replace(repair, is_folded=is_replaced_by_fix or _competes(repair, next_steps))
-        # without any steps, not even their number is shown
-        if repair.fix_commands and Omitted.STEP_COUNTS in omitted:
-            short = replace(short, by_hand=())
-        short_repairs.append(short)
-
-    # the fallbacks of a covered repair are dropped earlier than those of other repairs
-    is_offered = any(is_covered(repair, next_steps) for repair in repairs)
-    omits_fallbacks_of_offer = Omitted.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
-    if (is_offered and omits_fallbacks_of_offer) or Omitted.ALL_FALLBACKS in omitted:
+    short_repairs = [_shortened_repair(repair, next_steps, omitted) for repair in repairs]
+    if _omits_fallbacks(repairs, next_steps, omitted):
         return tuple(repair for repair in short_repairs if not _is_fallback(repair))
     return tuple(short_repairs)
+
+
+def _shortened_repair(repair: Repair, next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> Repair:
+    """Return a repair without the ``omitted`` parts, and without commands that compete with the ``next_steps``.
+
+    The next steps are the commands at the end of the report. A repair is covered if one of them applies it, or must
+    come before it. Manual steps that are folded are shown only with -v.
+    """
+    if is_covered(repair, next_steps):
+        short = _without_commands(repair, next_steps, omitted)
+    else:
+        is_replaced_by_fix = bool(repair.fix_commands) and Omitted.MANUAL_STEPS in omitted
+        short = replace(repair, is_folded=is_replaced_by_fix or _competes(repair, next_steps))
+    if repair.fix_commands and Omitted.STEP_COUNTS in omitted:
+        # folded steps still leave a line with their number. Removing the steps saves that line too
+        short = replace(short, by_hand=())
+    return short
+
+
+def _omits_fallbacks(repairs: Sequence[Repair], next_steps: Sequence[NextStep], omitted: Collection[Omitted]) -> bool:
+    """Tell whether to leave out the fallbacks among the repairs of a problem.
+
+    If the ``next_steps`` at the end of the report cover one of these repairs, the fallbacks are left out earlier than
+    those of other problems. They are left out at once if such a step both reads all nodes and repairs.
+    """
+    if Omitted.ALL_FALLBACKS in omitted:
+        return True
+    if not any(is_covered(repair, next_steps) for repair in repairs):
+        return False
+    return Omitted.FALLBACKS in omitted or any(step.reads_and_repairs for step in next_steps)
 
 
 def _is_fallback(repair: Repair) -> bool:
@@ -142,13 +169,17 @@ def _without_commands(repair: Repair, next_steps: Sequence[NextStep], omitted: C
         return replace(repair, title=f"{repair.title}, with the command at the end", by_hand=())
     if any(step.reads_and_repairs for step in next_steps):
         return replace(repair, fix_commands=(), by_hand=())
-    final_commands = {step.command for step in next_steps}
-    other_commands = tuple(command for command in repair.fix_commands if command not in final_commands)
-    # more nodes must be read first, so no `fix` is offered yet
-    if any(step.reads_nodes for step in next_steps):
-        other_commands = ()
+
     # a single command that `fix` cannot replace, such as `join`, is the remedy itself
     is_dispensable = repair.length > 1 or bool(repair.fix_commands)
     # steps that call the doctor would compete with the final command
     is_folded = is_dispensable and (repair.calls_doctor or Omitted.MANUAL_STEPS in omitted)
-    return replace(repair, fix_commands=other_commands, is_folded=is_folded)
+    return replace(repair, fix_commands=_remaining_fix_commands(repair, next_steps), is_folded=is_folded)
+
+
+def _remaining_fix_commands(repair: Repair, next_steps: Sequence[NextStep]) -> tuple[str, ...]:
+    """Return the `fix` commands of a repair that the ``next_steps`` do not repeat; none if nodes must be read first."""
+    if any(step.reads_nodes for step in next_steps):
+        return ()
+    final_commands = {step.command for step in next_steps}
+    return tuple(command for command in repair.fix_commands if command not in final_commands)

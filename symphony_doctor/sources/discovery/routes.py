@@ -78,12 +78,23 @@ async def former_routes(node: NodeDirectory, hosts: NodeHosts, seconds: float) -
     except (UnreachedError, TimeoutError):
         return []
 
-    # a server name need not be a host name. A name that does not resolve yields only itself, and is dropped
-    host_names = [name for name in peer_names if await names_and_addresses(name, seconds) != {name.lower()}]
+    # a server name need not be a host name, so keep only those that resolve
+    host_names = [name for name in peer_names if await _resolves(name, seconds)]
     if len(host_names) > 1:  # the node itself is one of the peers
         return [(name, DEFAULT_ROUTE_PORT) for name in host_names]
 
-    # third source: the addresses that the running server advertises
+    return await _advertised_by_running_server(node, node_files, hosts, seconds)
+
+
+async def _resolves(name: str, seconds: float) -> bool:
+    # for a name that does not resolve, the lookup returns only the name itself
+    return await names_and_addresses(name, seconds) != {name.lower()}
+
+
+async def _advertised_by_running_server(
+    node: NodeDirectory, node_files: NodeFiles, hosts: NodeHosts, seconds: float
+) -> list[tuple[str, int]]:
+    """Return the addresses in the greeting at a node's default client port; none if its server is not running."""
     is_running = isinstance(node_files.instance, Seen) and node_files.instance.value.is_running
     if not is_running:
         return []

@@ -117,12 +117,8 @@ class _Archives:
         self._deadline = deadline
         # listings come first, because one copy of a directory answers all queries below it
         for query in sorted(asks, key=lambda query: (query.verb != "L", query.path)):
-            if query.verb == "G":  # the ends of logs
-                # the number of bytes that all these logs share
-                budget = query.budget
-                for path in query.paths:
-                    facts.logs[path] = self._log_end(path, budget)
-                    budget -= len(facts.logs[path].content)
+            if query.verb == "G":
+                self._add_log_ends(facts, query)
             elif query.verb == "D":
                 facts.disks[query.path] = None
             elif query.verb == "V":
@@ -135,6 +131,13 @@ class _Archives:
                 facts.changed[query.path] = None
             elif query.path:
                 self._describe(facts, query.verb, query.path)
+
+    def _add_log_ends(self, facts: HostFacts, query: Query) -> None:
+        """Add the end of each log in a query to ``facts``. All these logs share the query's budget of bytes."""
+        budget = query.budget
+        for path in query.paths:
+            facts.logs[path] = self._log_end(path, budget)
+            budget -= len(facts.logs[path].content)
 
     def _describe(self, facts: HostFacts, verb: str, path: str) -> None:
         """Add the status, the real path and the size of a path to ``facts``.
@@ -154,26 +157,31 @@ class _Archives:
             is_link = real != posixpath.join(self._real_path(parent), name)
             status = Status(_kind(entry), link=is_link)
             size = entry.size if entry is not None else None
-            # the kind "d" is a directory, and "f" a regular file. `_names` caches the listings, and `_contents` small
-            # files
+            # the kind "d" is a directory, and "f" a regular file. `_names` caches the listings
             if wants_listing and status.kind == "d" and real not in self._names:
                 self._list_recursively(real)
-            if wants_content and entry is not None and status.kind == "f" and entry.size <= FILE_LIMIT:
-                content = self._contents[real] if real in self._contents else self._copy_end(real, FILE_LIMIT)
-                facts.contents[path] = content
-                facts.written[path] = float(entry.mtime)
+            if wants_content and entry is not None and status.kind == "f":
+                self._add_content(facts, path, real, entry)
         except _CopyError:
             status = Status(status.kind, readable=False)
-        # a directory that could not be listed must not look empty after another query
-        was_unreadable = path in facts.status and not facts.status[path].readable
-        if not (was_unreadable and status.readable):
-            facts.status[path] = status
+        _record_status(facts, path, status)
         facts.real[path] = real
         facts.sizes[path] = size
         if wants_content:
             facts.read.add(path)
         elif wants_listing:
             facts.names[path] = tuple(self._names.get(real, ()))
+
+    def _add_content(self, facts: HostFacts, path: str, real_path: str, entry: tarfile.TarInfo) -> None:
+        """Add the content and the modification time of a file to ``facts``, unless it is too large.
+
+        A small file may be cached already. Any other is copied from the container, which can raise ``_CopyError``.
+        """
+        if entry.size > FILE_LIMIT:
+            return
+        is_cached = real_path in self._contents
+        facts.contents[path] = self._contents[real_path] if is_cached else self._copy_end(real_path, FILE_LIMIT)
+        facts.written[path] = float(entry.mtime)
 
     def _log_end(self, path: str, budget: int) -> LogEnd:
         """Return the last ``budget`` bytes of a log. A larger compressed log has no content: its end is useless."""
@@ -299,6 +307,16 @@ class _Archives:
             finally:
                 timer.cancel()
                 process.kill()
+
+
+def _record_status(facts: HostFacts, path: str, status: Status) -> None:
+    """Record the status of a path, unless that would turn an unreadable path into a readable one.
+
+    A directory that could not be listed would otherwise look empty after a later query for its status alone.
+    """
+    was_unreadable = path in facts.status and not facts.status[path].readable
+    if not (was_unreadable and status.readable):
+        facts.status[path] = status
 
 
 def _open_archive(process: subprocess.Popen[bytes]) -> tarfile.TarFile | None:

@@ -213,16 +213,24 @@ class Source(Cursor):
             self._skip_once(SPACE if in_map else BLANK)
         is_end_of_file = not self.peek()
         if is_end_of_file and not in_map:
-            if has_sign:  # at the very end the server accepts the empty string for the value
-                yield key
-                yield self.token("BARE", "", self.offset)
-            elif key.text != "}":  # one stray brace is tolerated, for files that look like JSON
-                self.fail("a value")
+            yield from self._read_last_key_without_value(key, has_sign=has_sign)
             return
         if in_map and self.peek() in {",", "}"}:
             self.fail("a value")
         yield key
         yield from self._read_value(levels)
+
+    def _read_last_key_without_value(self, key: Token, *, has_sign: bool) -> Iterator[Token]:
+        """Handle a top-level key after which the file ends, as the server does.
+
+        If ``=`` or ``:`` follows the key, its value is the empty string. Otherwise the file is invalid, unless the
+        key is a stray closing brace, which is tolerated for files that look like JSON.
+        """
+        if has_sign:
+            yield key
+            yield self.token("BARE", "", self.offset)
+        elif key.text != "}":
+            self.fail("a value")
 
     def _read_key(self, *, in_map: bool) -> tuple[Token, bool]:
         """Consume a key. Return its token, and whether it was in quotes."""
