@@ -7,30 +7,30 @@ from collections.abc import Mapping
 PROOFS: Mapping[str, str] = {
     "AC001 push_account": "missing-jwt",
     "AC002 push_account": "stale-jwt",
-    "AC003 _stray": "stray-file",
+    "AC003 _stray_file_finding": "stray-file",
     "AC003 push_account": "truncated-jwt",
     "AC004 reissue": "account-without-jetstream",
     "AC003 reissue": "jwt-lost-on-all",
-    "AC003 _without_valid": "jwt-of-another-operator",
+    "AC003 _remedies_without_valid_jwt": "jwt-of-another-operator",
     "AC005 _purge": "account-deleted",
-    "AC005 _push_alone": "data-of-an-unknown-account",
-    "AC005 _renewal": "account-forgotten",
-    "AC005 _set_aside": "orphan-data",
+    "AC005 _push_without_restart": "data-of-an-unknown-account",
+    "AC005 _push_and_restart": "account-forgotten",
+    "AC005 _move_directories_aside": "orphan-data",
     "AC006 restart": "reloaded",
     "AC007 reissue": "account-with-all-streams",
-    "AC008 _not_loaded": "account-restored",
-    "AC008 _renewal": "account-removed",
-    "AC009 signing_key_retired": "signing-key-retired",
-    "AC012 _delete": "deletion-missed",
-    "AC012 _keep": "deletion-undone",
-    "CF001 _copy": "one-machine-emptied",
+    "AC008 _not_loaded_finding": "account-restored",
+    "AC008 _push_and_restart": "account-removed",
+    "AC009 _reissue_and_restart": "signing-key-retired",
+    "AC012 _delete_again": "deletion-missed",
+    "AC012 _restore_account": "deletion-undone",
+    "CF001 _copy_files_remedy": "one-machine-emptied",
     "CF001 edit": "jwt-cut-short",
     "CF002 edit": "jetstream-disabled",
     "CF002 restart": "jetstream-off-by-itself",
     "CF003 edit": "jetstream-limits",
     "CF004 edit": "resolver-memory",
     "CF005 edit": "resolver-interval",
-    "CF006 _copy": "wizard-showing",
+    "CF006 _copy_files_remedy": "wizard-showing",
     "CF007 edit": "port-clash",
     "CF008 edit": "config-drift",
     "CF009 edit": "setting-differs",
@@ -52,10 +52,10 @@ PROOFS: Mapping[str, str] = {
     "ID002 share_identity": "system-account-differs",
     "ID003 edit": "preload-differs",
     "ID004 share_identity": "wizard-per-node",
-    "ID006 _renewal": "account-expiring",
+    "ID006 _renew_account": "account-expiring",
     "ID008 move_meta_group": "system-account-changed",
     "JS001 _to_replicas": "r1-bucket",
-    "JS002 _from_whole_copy#1": "directory-missing-on-the-leader",
+    "JS002 _move_leader_to_intact_copy": "directory-missing-on-the-leader",
     "JS002 _save_open_files": "only-copy-without-files",
     "JS002 restart": "missing-stream-directory",
     "JS003 resubmit": "absent-replica",
@@ -64,11 +64,11 @@ PROOFS: Mapping[str, str] = {
     "JS013 use_former_store": "store-moved-and-restarted",
     "JS014 use_own_store": "store-shared",
     "JS016 fetch_again": "replica-diverged",
-    "JS017 _cannot_use": "too-few-files",
+    "JS017 _store_failure_finding": "too-few-files",
     "JS018 add_missing_replicas": "replica-not-replaced",
     "JS007 remove_peer": "ghost-peer",
     "JS008 _delete_empty": "stalled-mirror",
-    "JS009 _accounts": "account-nearly-full",
+    "JS009 _account_limit_findings": "account-nearly-full",
     "JS009 edit": "reserved-memory",
     "JS010 resubmit": "config-split",
     "JS011 _to_replicas": "extra-replicas",
@@ -87,7 +87,7 @@ PROOFS: Mapping[str, str] = {
     "RT004 restart": "old-server-name",
     "RT005 edit": "unknown-route",
     "RT006 restart": "route-partition",
-    "RT007 _wrong_host": "certificate-host",
+    "RT007 _reissue_for_host": "certificate-host",
     "RT007 edit": "route-tls-one-side",
     "RT008 edit": "route-password",
     "RT009 _separate": "foreign-cluster",
@@ -98,8 +98,8 @@ PROOFS: Mapping[str, str] = {
 
 SAME: Mapping[str, str] = {
     "AC008 _purge": "AC005 _purge",
-    "AC008 _push_alone": "AC005 _push_alone",
-    "AC008 _set_aside": "AC005 _set_aside",
+    "AC008 _push_without_restart": "AC005 _push_without_restart",
+    "AC008 _move_directories_aside": "AC005 _move_directories_aside",
     "JS002 resubmit": "JS003 resubmit",
     "JS025 fetch_again": "JS016 fetch_again",
     "JS026 fetch_again": "JS016 fetch_again",
@@ -149,8 +149,8 @@ SAME: Mapping[str, str] = {
 """Remedies with the very commands of another check's, by the same function and for the same fault."""
 
 ELSEWHERE: Mapping[str, str] = {
-    "K8001 pod_restarting#1": "tests/integration/sources/test_kubernetes.py",
-    "K8001 pod_restarting#3": "tests/integration/commands/test_crash_loop.py",
+    "K8001 _title_and_remedy#1": "tests/integration/sources/test_kubernetes.py",
+    "K8001 _title_and_remedy#3": "tests/integration/commands/test_crash_loop.py",
     **{
         f"{code} _restore_files#{number}": "tests/integration/checks/test_replaced_identity.py"
         for code in ("ID008", "DL001")
@@ -159,10 +159,11 @@ ELSEWHERE: Mapping[str, str] = {
     "ID009 restart_with_own_identity": "tests/untidy/test_untidy_identity.py",
     "DL001 prepare_start": "tests/integration/commands/test_fix_kept_streams.py",
     **dict.fromkeys(
-        ("CF019 _put_back#1", "CF019 _put_back#2", "CF019 edit"), "tests/integration/checks/test_dropped_settings.py"
+        ("CF019 _put_back_remedy", "CF019 _restore_earlier_version_remedy", "CF019 edit"),
+        "tests/integration/checks/test_dropped_settings.py",
     ),
     "DL004 keep_used_store": "tests/hosts/test_units.py",
-    "JS041 cluster_renamed": "tests/integration/checks/test_data_loss.py",
+    "JS041 _rename_back": "tests/integration/checks/test_data_loss.py",
     "JS039 restart": "tests/hosts/test_stalled_replica.py",
     "K8010 change_object": "tests/integration/commands/test_scaling_down.py",
     **dict.fromkeys(
@@ -175,17 +176,17 @@ ELSEWHERE: Mapping[str, str] = {
     "CF015 edit": "tests/hosts/test_rebuild_files.py",
     "CF018 rename_keeping_copies": "tests/hosts/test_second_copies.py",
     "RT004 rename_keeping_copies": "tests/hosts/test_second_copies.py",
-    "CF001 _recode": "tests/unit/checks/test_saved_files.py",
+    "CF001 _encoding_remedy": "tests/unit/checks/test_saved_files.py",
     **dict.fromkeys(("JS036 reconnect", "JS036 restart"), "tests/integration/checks/test_in_effect.py"),
     "AC011 reissue": "tests/integration/checks/test_mirrors.py",
     "JS006 form_again": "tests/integration/checks/test_first_start.py",
-    "JS008 _copy_again": "tests/integration/checks/test_mirrors.py",
+    "JS008 _empty_by_restart": "tests/integration/checks/test_mirrors.py",
     **dict.fromkeys(
         (
             *(f"{code} deliver_again#{number}" for code in ("CO005", "CO006") for number in (1, 2, 3)),
             *(f"{code} {name}" for code in ("JS008", "JS029") for name in ("copy_again", "reconnect")),
             *(
-                "CO007 _removed",
+                "CO007 _removed_remedies",
                 "JS027 _takes_requests",
                 "JS029 purge_removed",
                 "JS029 accept_alike",
@@ -194,7 +195,10 @@ ELSEWHERE: Mapping[str, str] = {
         ),
         "tests/integration/checks/test_accounting.py",
     ),
-    **dict.fromkeys(("CF018 restart", "CO008 _finding"), "tests/integration/checks/test_running_settings.py"),
+    **dict.fromkeys(
+        ("CF018 restart", "CF018 _end_override_remedy", "CO008 _finding"),
+        "tests/integration/checks/test_running_settings.py",
+    ),
     "CF011 _revert": "tests/integration/checks/test_running_settings.py",
     "SV014 restart": "tests/integration/checks/test_stuck_changes.py",
     **dict.fromkeys(
@@ -204,7 +208,7 @@ ELSEWHERE: Mapping[str, str] = {
     "LB003 edit": "tests/integration/checks/test_load_balancers.py",
     "QU001 form_again": "tests/integration/checks/test_first_start.py",
     "JS009 _make_room": "tests/integration/checks/test_stores.py",
-    "JS009 _stream": "tests/integration/checks/test_accounting.py",
+    "JS009 _stream_limit_findings": "tests/integration/checks/test_accounting.py",
     "JS028 _add_subjects": "tests/untidy/test_untidy_streams.py",
     "JS002 refill": "tests/untidy/test_untidy_streams.py",
     "JS013 replace_former_store": "tests/measure/following/test_mistakes.py",
@@ -227,24 +231,24 @@ ELSEWHERE: Mapping[str, str] = {
     "JS021 store_mount_temporary": "tests/integration/checks/test_stores.py",
     "CF014 restore_in_file": "tests/integration/checks/test_next_start.py",
     "DL003 restore_named_storage": "tests/integration/checks/test_next_start.py",
-    "AC001 _never_pushed": "tests/integration/checks/test_nsc.py",
-    "AC003 _of_another_operator": "tests/integration/checks/test_resolver_directory.py",
+    "AC001 _never_pushed_findings": "tests/integration/checks/test_nsc.py",
+    "AC003 _foreign_accounts_finding": "tests/integration/checks/test_resolver_directory.py",
     "AC003 edit": "tests/integration/checks/test_resolver_directory.py",
-    "AC004 _grant": "tests/integration/checks/test_nsc.py",
+    "AC004 _grant_jetstream": "tests/integration/checks/test_nsc.py",
     "AC009 edit": "tests/integration/checks/test_account_states.py",
     "AC009 restart": "tests/integration/checks/test_account_states.py",
-    "AC010 _give_back": "tests/integration/checks/test_resolver_directory.py",
+    "AC010 _correct_owner": "tests/integration/checks/test_resolver_directory.py",
     "RT007 _reissue_for_routes": "tests/integration/sources/test_tls.py",
-    "RT007 _untrusted": "tests/integration/sources/test_tls.py",
-    "RT007 _append": "tests/integration/checks/test_chains.py",
+    "RT007 _untrusted_finding": "tests/integration/sources/test_tls.py",
+    "RT007 _append_intermediate": "tests/integration/checks/test_chains.py",
     "RT007 restart": "tests/integration/checks/test_chains.py",
-    "SV016 _append": "tests/integration/checks/test_chains.py",
+    "SV016 _append_intermediate": "tests/integration/checks/test_chains.py",
     "SV016 restart": "tests/integration/checks/test_chains.py",
     "LG005 edit": "tests/integration/checks/test_complaints.py",
     "SV017 edit": "tests/integration/checks/test_closed_connections.py",
     "LB012 edit": "tests/integration/checks/test_closed_connections.py",
-    "CF011 _newer_files": "tests/hosts/test_changed_settings.py",
-    "SV006 _files": "tests/integration/checks/test_account_states.py",
+    "CF011 _newer_files_finding": "tests/hosts/test_changed_settings.py",
+    "SV006 _open_files_finding": "tests/integration/checks/test_account_states.py",
     **dict.fromkeys(
         ("SY001 edit", "SY002 edit", "SY003 _restrict", "SY005 edit", "SY005 restart"),
         "tests/integration/checks/test_symphony.py",
@@ -255,8 +259,6 @@ ELSEWHERE: Mapping[str, str] = {
 NO_DATA = frozenset(f"LB00{code} change#{number}" for code in (1, 2, 3, 4, 8, 9) for number in (1, 2, 3))
 """They change a load balancer, which has no data: see `test_load_balancers.py` and `test_real_proxies.py`."""
 
-NOT_FOLLOWED = frozenset(
-    {"CO002 _unhealthy", "JS002 _from_whole_copy#2", "DL008 _try_backup", "K8001 pod_restarting#2"}
-)
-"""No scenario follows these. The second reuses the commands of `_from_whole_copy#1`, and the third the
-backup of `_save_open_files`. The fourth is the plain start of a container."""
+NOT_FOLLOWED = frozenset({"CO002 _unhealthy_finding", "DL008 _try_backup", "K8001 _title_and_remedy#2"})
+"""No scenario follows these. The second reuses the backup of `_save_open_files`.
+The third is the plain start of a container."""
