@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from symphony_doctor.model.cluster import Cluster
+from symphony_doctor.model.cluster import Cluster, Node
 from symphony_doctor.model.evidence import Seen
 
 
@@ -54,16 +54,30 @@ def completed(access: Access, cluster: Cluster) -> Access | None:
     refused them, and needs no login if they require none. Return ``None`` if no address of any server is known.
     """
     responding = [node for node in cluster.nodes if node.client_url and isinstance(node.greeting, Seen)]
-    if not access.server and responding:
-        # with TLS, prefer another address than loopback, which certificates do not name
-        not_on_loopback = [node for node in responding if not (node.client_url or "").startswith("127.0.0.1:")]
-        candidates = not_on_loopback if access.tls and not_on_loopback else responding
-        access = replace(access, server=candidates[0].client_url or "")
-    if not access.server and not any(node.client_url for node in cluster.nodes):
-        return None
-    # credentials count as refused if servers have responded, and none has reported on itself
-    are_credentials_refused = responding and not any(isinstance(node.server, Seen) for node in cluster.nodes)
-    if are_credentials_refused:
+    if not responding:
+        is_any_address_known = access.server or any(node.client_url for node in cluster.nodes)
+        return access if is_any_address_known else None
+    if not access.server:
+        access = replace(access, server=_preferred_address(responding, access))
+    return _with_observed_login(access, cluster, responding)
+
+
+def _preferred_address(responding: list[Node], access: Access) -> str:
+    """Return the address of the first responding node. With TLS, avoid loopback, which certificates do not name."""
+    addresses = [node.client_url or "" for node in responding]
+    not_on_loopback = [address for address in addresses if not address.startswith("127.0.0.1:")]
+    candidates = not_on_loopback if access.tls and not_on_loopback else addresses
+    return candidates[0]
+
+
+def _with_observed_login(access: Access, cluster: Cluster, responding: list[Node]) -> Access:
+    """Return the access without credentials that the servers have refused, and without logins if they require none.
+
+    The ``responding`` nodes have greeted the doctor. If still no server has reported on itself, the system
+    credentials count as refused.
+    """
+    has_any_server_reported = any(isinstance(node.server, Seen) for node in cluster.nodes)
+    if not has_any_server_reported:
         access = replace(access, credentials=())
-    needs_no_login = bool(responding) and not any(node.greeting.get().auth_required for node in responding)
-    return replace(access, has_logins=access.has_logins and not needs_no_login)
+    needs_login = any(node.greeting.get().auth_required for node in responding)
+    return replace(access, has_logins=access.has_logins and needs_login)

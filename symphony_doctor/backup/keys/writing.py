@@ -83,6 +83,30 @@ def require_room(info: StreamInfo, writes: Iterable[PlannedWrite]) -> None:
             raise RequestFailed(f"The bucket is too full. Raise its {setting} to {needed:,}, or choose fewer keys")
 
 
+def _write_refusal(key: Key, saved_chunk_count: int, limit: int) -> str:
+    """Return why a saved key or object cannot be written in messages of at most ``limit`` bytes; empty if it can."""
+    # the live value must fit too, because an undo writes it again
+    largest_write = max(key.size, key.live_size) + _ADDED_HEADER_BYTES
+    if largest_write > limit:
+        return f"With its guard, the old or new value exceeds the message limit of {limit:,} bytes"
+    lacks_chunks = key.info and saved_chunk_count != (key.info.chunks or 0)
+    if lacks_chunks:
+        return "The backup lacks a part of its content. Choose another backup with --at"
+    return ""
+
+
+def _planned_writes(key: Key, chunks: Iterable[tuple[int, int]], stream_name: str, limit: int) -> list[PlannedWrite]:
+    """Return the messages that restore a key or object: its value, and its ``chunks`` in pieces of ``limit`` bytes."""
+    replaced_size = key.live_size if key.revision else None
+    writes = [PlannedWrite(key.subject, key.size, replaced_size)]
+    for _sequence, chunk_size in chunks:
+        for offset in range(0, chunk_size, limit):
+            piece_size = min(limit, chunk_size - offset)
+            # only the length of the subject counts, and the stream's name serves as an estimate
+            writes.append(PlannedWrite(stream_name, piece_size, replaced_size=None))
+    return writes
+
+
 class _ChangedKey(NamedTuple):
     """The message that a key had before a restore, and its newest one."""
 
@@ -100,37 +124,27 @@ class Writer(LiveBucket, frozen=True):
         no writes of single keys, or if the remaining keys would exceed its limits and so displace others.
         """
         info = await self.client.stream(self.bucket.stream)
-        config = info.config
-        size_limits = (self.client.max_payload, config.get("max_msg_size", 0))
+        size_limits = (self.client.max_payload, info.config.get("max_msg_size", 0))
         limit: int = min(size for size in size_limits if size > 0)
+        self._require_writable(info.config)
+        writes = []
+        for key in keys:
+            # only an object has ``info`` and chunks
+            chunks = comparison.chunks.get(key.info.nuid, []) if key.info else []
+            if refusal := _write_refusal(key, len(chunks), limit):
+                key.error = refusal
+            if not key.error:
+                writes += _planned_writes(key, chunks, info.name, limit)
+        require_room(info, writes)
+        return limit
+
+    def _require_writable(self, config: Config) -> None:
+        """Raise ``RequestFailed`` unless the live bucket with this configuration accepts writes of single keys."""
         subjects = config.get("subjects") or ()
         listens_to_own_keys = f"{self.bucket.prefix()}>" in subjects
         if not listens_to_own_keys:
             raise RequestFailed("The bucket accepts no writes: it follows another one, or a restore has closed it")
         require_single_writes(config)
-        writes = []
-        for key in keys:
-            # only an object has ``info`` and chunks; each chunk is a pair of sequence and size
-            chunks = comparison.chunks.get(key.info.nuid, []) if key.info else []
-            # the live value must fit too, because an undo writes it again
-            largest_write = max(key.size, key.live_size) + _ADDED_HEADER_BYTES
-            lacks_chunks = key.info and len(chunks) != (key.info.chunks or 0)
-            if largest_write > limit:
-                key.error = f"With its guard, the old or new value exceeds the message limit of {limit:,} bytes"
-            elif lacks_chunks:
-                key.error = "The backup lacks a part of its content. Choose another backup with --at"
-            if key.error:
-                continue
-            replaced_size = key.live_size if key.revision else None
-            writes.append(PlannedWrite(key.subject, key.size, replaced_size))
-            for _, chunk_size in chunks:
-                # a chunk above the limit is uploaded in pieces
-                for offset in range(0, chunk_size, limit):
-                    piece_size = min(limit, chunk_size - offset)
-                    # only the length of the subject counts, and the stream's name serves as an estimate
-                    writes.append(PlannedWrite(info.name, piece_size, replaced_size=None))
-        require_room(info, writes)
-        return limit
 
     async def restore(self, comparison: Comparison, record: StepRecord) -> None:
         """Write the pending keys of a comparison back to the live bucket, and set ``is_restored`` or ``error`` in each.
@@ -255,24 +269,39 @@ class Writer(LiveBucket, frozen=True):
         """
         if not step_ids or not self.bucket.has_objects:
             return
+        uploaded = await self._chunks_uploaded_by(step_ids)
+        if not uploaded:
+            return
+        in_use = await self._chunks_in_use()
+        if in_use is None:
+            return  # it is unknown which chunks are in use, so all stay
+        for subject in uploaded - in_use:
+            await self.client.change(f"$JS.API.STREAM.PURGE.{self.bucket.stream}", object, {"filter": subject})
+
+    async def _chunks_uploaded_by(self, step_ids: Collection[str]) -> set[str]:
+        """Return the subjects of the chunks that the restores with these IDs have uploaded to the object store."""
         chunk_prefix = self.bucket.prefix("C")
         step_prefixes = tuple(chunk_prefix + _nuid_prefix(step_id) for step_id in step_ids)
         chunk_subjects = await self.subjects(f"{chunk_prefix}>")
-        uploaded = {subject for subject in chunk_subjects if subject.startswith(step_prefixes)}
-        if not uploaded:
-            return
+        return {subject for subject in chunk_subjects if subject.startswith(step_prefixes)}
+
+    async def _chunks_in_use(self) -> set[str] | None:
+        """Return the subjects of the chunks that live objects use.
+
+        Return ``None`` if an object vanishes while the objects are read: it may have been renamed, and still use its
+        chunks.
+        """
         object_subjects = await self.subjects(f"{self.bucket.prefix()}>")
         descriptions = await for_each(self.last, object_subjects, self.at_once)
-        # an object that has vanished since the listing may have been renamed, and still use its chunks
         if any(description.seq == 0 for description in descriptions):
-            return
+            return None
+        chunk_prefix = self.bucket.prefix("C")
         in_use = set()
         for description in descriptions:
             info = self.bucket.info(description.data)
             if info and not info.deleted:
                 in_use.add(chunk_prefix + info.nuid)
-        for subject in uploaded - in_use:
-            await self.client.change(f"$JS.API.STREAM.PURGE.{self.bucket.stream}", object, {"filter": subject})
+        return in_use
 
     async def undo(self, record: StepRecord) -> dict[str, str]:
         """Revert the keys that a step has written. Return the reason for each that cannot be reverted, by its name.

@@ -40,50 +40,94 @@ def fit_streams(room: Room, streams: Sequence[SavedStream]) -> dict[Key, Fit]:
 
     A stream gets the count of the policy, or else the one that it had, or else one replica. ``room`` has the limits and
     the usage of servers and accounts. Existing streams of the same names count as deleted.
-
-    All streams start with their highest counts. While some do not fit, each round takes the first measure that applies:
-
-    1. Lower the counts of the streams that do not fit.
-    2. Give up the streams that would not fit even if all had their lowest counts.
-    3. Lower the counts of other streams, so that a further replica never takes the room of a whole stream.
     """
     room = _after_deleting(room, {stream.key for stream in streams})
     # the replica counts that remain to be tried for each stream, the highest first
     choices = {stream.key: _allowed_replica_counts(room, stream) for stream in streams}
-    saved_counts = {stream.key: saved_replicas(stream) for stream in streams}
     reasons = {}
     for stream in streams:
         if constraint := _replica_constraint(stream, len(room.nodes)):
             reasons[stream.key] = constraint
     candidates = [stream for stream in streams if choices[stream.key]]
-    while True:
-        counts = {stream.key: choices[stream.key][0] for stream in candidates}
-        refused = _refusals(room, candidates, counts)
-        if not refused:
-            break
-        reducible = [key for key in counts if len(choices[key]) > 1]
-
-        # 1. A share of each account's limit normally stays free. A stream may use it for the replicas that it had.
-        room_up_to_limits = _without_headroom(room)
-        over_limit = _refusals(room_up_to_limits, candidates, counts)
-        too_large = [key for key in refused if counts[key] > saved_counts[key] or key in over_limit]
-        to_lower = {key: refused[key] for key in too_large if len(choices[key]) > 1}
-        if not to_lower:
-            # 2. Give up the streams that can never fit.
-            lowest_counts = {key: choices[key][-1] for key in counts}
-            if never_fitting := _refusals(room_up_to_limits, candidates, lowest_counts):
-                reasons |= never_fitting
-                candidates = [stream for stream in candidates if stream.key not in never_fitting]
-                continue
-            # 3. Take replicas from other streams.
-            to_lower = dict.fromkeys(_streams_to_make_room(reducible, over_limit), "Other streams need the room")
-        if not to_lower:
-            # the streams need only the share that normally stays free, or no count can be lowered
-            break
-        for key, reason in to_lower.items():
-            choices[key].pop(0)
-            reasons.setdefault(key, reason)
+    counts = _lower_until_fitting(room, candidates, choices, reasons)
     return {stream.key: Fit(counts.get(stream.key, 0), reasons.get(stream.key, "")) for stream in streams}
+
+
+def _lower_until_fitting(
+    room: Room, streams: Sequence[SavedStream], choices: Mapping[Key, list[int]], reasons: dict[Key, str]
+) -> dict[Key, int]:
+    """Lower replica counts until the streams fit together, and return the count of each stream that is not given up.
+
+    ``choices`` has the counts to try for each stream, the highest first; a rejected count is removed from it.
+    ``reasons`` receives why a stream was lowered or given up. Each round takes the first measure that applies:
+
+    1. Lower the counts of the streams that are too large.
+    2. Give up the streams that would not fit even if all had their lowest counts.
+    3. Lower the counts of other streams, so that a further replica never takes the room of a whole stream.
+    """
+    while True:
+        counts = _highest_counts(streams, choices)
+        refused = _refusals(room, streams, counts)
+        if not refused:
+            return counts
+
+        # a share of each account's limit normally stays free, but it can be used instead of giving up a stream
+        room_up_to_limits = _without_headroom(room)
+        over_limit = _refusals(room_up_to_limits, streams, counts)
+        if too_large := _too_large_streams(streams, choices, refused, over_limit):
+            _lower_counts(too_large, choices, reasons)
+        elif never_fitting := _refusals(room_up_to_limits, streams, _lowest_counts(streams, choices)):
+            reasons.update(never_fitting)
+            streams = [stream for stream in streams if stream.key not in never_fitting]
+        elif others := _streams_to_make_room(_reducible_streams(streams, choices), over_limit):
+            _lower_counts(dict.fromkeys(others, "Other streams need the room"), choices, reasons)
+        else:
+            # the streams need only the share that normally stays free, or no count can be lowered
+            return counts
+
+
+def _highest_counts(streams: Sequence[SavedStream], choices: Mapping[Key, list[int]]) -> dict[Key, int]:
+    """Return the highest replica count that remains to be tried for each stream."""
+    return {stream.key: choices[stream.key][0] for stream in streams}
+
+
+def _lowest_counts(streams: Sequence[SavedStream], choices: Mapping[Key, list[int]]) -> dict[Key, int]:
+    """Return the lowest replica count that each stream can have."""
+    return {stream.key: choices[stream.key][-1] for stream in streams}
+
+
+def _reducible_streams(streams: Sequence[SavedStream], choices: Mapping[Key, list[int]]) -> list[Key]:
+    """Return the streams that still have a lower replica count to try."""
+    return [stream.key for stream in streams if len(choices[stream.key]) > 1]
+
+
+def _too_large_streams(
+    streams: Sequence[SavedStream],
+    choices: Mapping[Key, list[int]],
+    refused: Mapping[Key, str],
+    over_limit: Collection[Key],
+) -> dict[Key, str]:
+    """Return the ``refused`` streams that must and can take a lower replica count, each with its reason.
+
+    Some streams are refused only because they need the share of their account's limit that normally stays free. They
+    may use that share for the replicas that they had when saved, but not for additional ones. A stream that is
+    ``over_limit`` does not fit even with that share. ``choices`` has each stream's current count, then the lower ones.
+    """
+    saved_counts = {stream.key: saved_replicas(stream) for stream in streams}
+    too_large = {}
+    for key, reason in refused.items():
+        current_count, *lower_counts = choices[key]
+        has_additional_replicas = current_count > saved_counts[key]
+        if lower_counts and (has_additional_replicas or key in over_limit):
+            too_large[key] = reason
+    return too_large
+
+
+def _lower_counts(to_lower: Mapping[Key, str], choices: Mapping[Key, list[int]], reasons: dict[Key, str]) -> None:
+    """Drop the highest replica count of each stream in ``to_lower``, and record why, unless it has a reason already."""
+    for key, reason in to_lower.items():
+        choices[key].pop(0)
+        reasons.setdefault(key, reason)
 
 
 def _streams_to_make_room(reducible: list[Key], over_limit: Collection[Key]) -> list[Key]:

@@ -336,18 +336,31 @@ def _side_effect_notes(plan: RestorePlan) -> Iterator[str]:
     for follower in plan.followers:
         label = plan.label(follower.key)
         yield f"Stream {label} keeps its position. For that, the start and the filters of its source can be rewritten."
+    yield from _restored_stream_notes(plan)
 
+
+def _restored_stream_notes(plan: RestorePlan) -> Iterator[str]:
+    """Yield a warning for each stream that can skip messages after its restore, or that loses consumers by it."""
     steps = {step.saved.key: step for step in plan.streams if step.action.changes}
     for key, step in steps.items():
-        saved = step.saved
-        # for a stream that is not a mirror, this key matches no step
-        origin_key = plan.index.find(saved.account, saved.config.get("mirror") or {})
-        is_ahead_of_origin = origin_key in steps and steps[origin_key].saved.last_seq < saved.last_seq
-        if saved.archive and is_ahead_of_origin:
+        if _is_mirror_ahead_of_origin(step.saved, plan, steps):
             yield f"Mirror {plan.label(key)} was saved ahead of its origin, and can skip new messages."
-        if step.existing is None:
-            continue
-        saved_names = {consumer.name for consumer in saved.consumers}
-        durable_names = [consumer.name for consumer in step.existing.consumers if consumer.is_durable]
-        if lost_names := [name for name in durable_names if name not in saved_names]:
+        if lost_names := _unsaved_consumers(step):
             yield f"Stream {plan.label(key)} loses consumers that are not in the backup: {', '.join(lost_names)}."
+
+
+def _is_mirror_ahead_of_origin(saved: SavedStream, plan: RestorePlan, steps: dict[Key, StreamStep]) -> bool:
+    """Tell whether a stream is a mirror whose archive ends later than that of its origin, which ``steps`` restore."""
+    # for a stream that is not a mirror, this key matches no step
+    origin_key = plan.index.find(saved.account, saved.config.get("mirror") or {})
+    is_ahead = origin_key in steps and steps[origin_key].saved.last_seq < saved.last_seq
+    return bool(saved.archive) and is_ahead
+
+
+def _unsaved_consumers(step: StreamStep) -> list[str]:
+    """Return the names of the existing stream's durable consumers that the backup does not have."""
+    if step.existing is None:
+        return []
+    saved_names = {consumer.name for consumer in step.saved.consumers}
+    durable_names = [consumer.name for consumer in step.existing.consumers if consumer.is_durable]
+    return [name for name in durable_names if name not in saved_names]

@@ -35,33 +35,66 @@ def lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bo
     # if even the last saved message has expired, the stream need not have any of them
     if has_nothing_to_compare or _has_expired(backup, saved, "last_ts"):
         return False
-    added = max(0, live.last - saved.last_seq)
-    # of the saved messages, at most ``remaining`` still exist, and at least ``removed`` do not
-    remaining = max(0, min(live.messages, saved.last_seq + 1 - live.first))
-    removed = max(0, saved.messages - remaining)
-    is_first_message_gone = live.first > saved.first_seq
-    if is_first_message_gone:
-        removed = max(1, removed)
-
     is_queue = live.config.get("retention", "limits") != "limits"
-    has_every_message = live.messages >= saved.messages + added
     if is_queue:
-        if removed <= _consumed_since_backup(saved, live):
-            return False
-        # the proof needs the consumers' counters, and a snapshot during which nothing changed (a fingerprint)
-        is_loss = bool(live.consumers and saved.fingerprint)
-    elif has_every_message:
-        # the added messages can be delete markers, which leave the count intact unless the history is 1
+        return _queue_lacks_messages(backup, saved, live)
+    return _limits_stream_lacks_messages(backup, saved, live)
+
+
+def _queue_lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
+    """Tell whether more saved messages are gone from a queue than its consumers have taken; ``None`` if unknown.
+
+    A proof needs the counters of live consumers, and a snapshot during which the queue did not change. Only such a
+    snapshot has a fingerprint.
+    """
+    if _fewest_removed(saved, live) <= _consumed_since_backup(saved, live):
+        return False
+    if _limits_may_explain_loss(backup, saved, live):
+        return None
+    is_proven = live.consumers and saved.fingerprint
+    return True if is_proven else None
+
+
+def _limits_stream_lacks_messages(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool | None:
+    """Tell whether more saved messages are gone from a stream than new ones can have overwritten; ``None`` if unknown.
+
+    This is for streams with the retention ``limits``, whose consumers remove no messages.
+    """
+    added = _added_since_backup(saved, live)
+    has_every_message = live.messages >= saved.messages + added
+    if has_every_message:
+        # the added messages can be delete markers, which leave the count intact unless the bucket's history is 1
         can_hide_deletions = saved.is_bucket and live.config.get("max_msgs_per_subject", 0) != 1
         return None if added and can_hide_deletions else False
-    else:
-        is_loss = not _may_be_overwritten(saved, live, added=added, removed=removed)
-
-    may_be_discarded = _is_near_limit(live) and added
-    may_have_expired = live.config.get("allow_msg_ttl") or (remaining and _has_expired(backup, saved, "first_ts"))
-    if may_be_discarded or may_have_expired:
+    may_be_overwritten = _may_be_overwritten(saved, live, added=added, removed=_fewest_removed(saved, live))
+    if _limits_may_explain_loss(backup, saved, live) or may_be_overwritten:
         return None
-    return True if is_loss else None
+    return True
+
+
+def _added_since_backup(saved: SavedStream, live: StreamRecord) -> int:
+    """Return how many messages a stream has received since it was saved."""
+    return max(0, live.last - saved.last_seq)
+
+
+def _most_remaining(saved: SavedStream, live: StreamRecord) -> int:
+    """Return how many saved messages can still exist at most: those from the live stream's first sequence on."""
+    return max(0, min(live.messages, saved.last_seq + 1 - live.first))
+
+
+def _fewest_removed(saved: SavedStream, live: StreamRecord) -> int:
+    """Return how many saved messages are certainly gone from the live stream."""
+    removed = max(0, saved.messages - _most_remaining(saved, live))
+    is_first_message_gone = live.first > saved.first_seq
+    return max(1, removed) if is_first_message_gone else removed
+
+
+def _limits_may_explain_loss(backup: Backup, saved: SavedStream, live: StreamRecord) -> bool:
+    """Tell whether the stream itself can have removed saved messages, to make room for new ones or as they expired."""
+    may_be_discarded = _is_near_limit(live) and _added_since_backup(saved, live)
+    has_message_ttls = live.config.get("allow_msg_ttl")
+    may_have_expired = has_message_ttls or (_most_remaining(saved, live) and _has_expired(backup, saved, "first_ts"))
+    return bool(may_be_discarded or may_have_expired)
 
 
 def _consumed_since_backup(saved: SavedStream, live: StreamRecord) -> int:
@@ -116,47 +149,70 @@ def with_other_copies(backup: Backup, plan: RestorePlan, situation: Situation, s
     one from an older backup. A copy is marked ``is_missing`` if the cluster certainly lacks its data and the operator
     presumably wants it. That makes the restore count as incomplete.
     """
-    steps = {step.saved.key: step for step in plan.streams}
-    accounts = {step.key for step in plan.accounts}
-    # on new nodes, data that was deleted before the chosen backup is wanted only if --stream names it
-    wants_older_data = bool(selection.streams) or is_saved_cluster(situation)
-
-    def is_better(copy: SavedStream, *, is_newer: bool) -> bool:
-        """Tell whether a stream of another backup is selected, and has data that the chosen backup lacks."""
-        step = steps.get(copy.key)
-        if step is None:
-            # the plan lacks this stream, so any copy is better if the selection covers it
-            is_account_selected = not selection.accounts or copy.account in accounts
-            return is_account_selected and not selection.streams
-        # such a mirror is filled again from its restored origin
-        if copy.key in plan.mirrors:
-            return False
-        if is_newer:
-            return copy.last_seq > 0 and copy.last_seq != step.saved.last_seq
-        return is_fuller(copy, step.saved)
-
+    finder = _CopyFinder(backup, plan, situation, selection)
     # the first suitable copy, by stream and by whether its backup is newer than the chosen one
     copies = dict[tuple[Key, bool], OtherCopy]()
     for other in other_backups(backup):
         is_newer = other.manifest.started_at > backup.manifest.started_at
         for copy in other.manifest.streams:
             is_candidate = copy.files and (copy.key, is_newer) not in copies
-            if not is_candidate or not is_better(copy, is_newer=is_newer):
-                continue
-            step = steps.get(copy.key)
-            # ``None`` means unknown; such a copy is offered, but does not count as missing
-            is_lost = _cluster_lacks(other, copy, situation)
-            stays_unchanged = step is None or step.action is RestoreAction.KEEP
-            if is_lost is False and stays_unchanged:
-                # the cluster has the copy's data, and the restore does not remove it
-                continue
-            gets_messages = step is not None and step.action.changes and step.saved.messages
-            wants_older_copy = wants_older_data and not gets_messages
-            # an operator who has chosen a backup does not want the data after it
-            wants_newer_copy = backup.is_default
-            is_wanted = wants_newer_copy if is_newer else wants_older_copy
-            copies[copy.key, is_newer] = OtherCopy(other.folder, copy, is_newer, is_missing=bool(is_lost and is_wanted))
+            if is_candidate and (offer := finder.offer(other, copy, is_newer=is_newer)):
+                copies[copy.key, is_newer] = offer
     return replace(plan, other_copies=tuple(copies.values()))
+
+
+class _CopyFinder:
+    """The rules for which streams of other backups are offered beside the plan that restores the chosen backup."""
+
+    def __init__(self, backup: Backup, plan: RestorePlan, situation: Situation, selection: Selection) -> None:
+        self._backup = backup
+        self._plan = plan
+        self._situation = situation
+        self._selection = selection
+        self._steps = {step.saved.key: step for step in plan.streams}
+        self._accounts = {step.key for step in plan.accounts}
+        # on new nodes, data that was deleted before the chosen backup is wanted only if --stream names it
+        self._wants_older_data = bool(selection.streams) or is_saved_cluster(situation)
+
+    def offer(self, other: Backup, copy: SavedStream, *, is_newer: bool) -> OtherCopy | None:
+        """Return the offer of a stream from an ``other`` backup; ``None`` if the operator would gain nothing by it."""
+        if not self._is_better(copy, is_newer=is_newer):
+            return None
+        step = self._steps.get(copy.key)
+        # ``None`` means unknown; such a copy is offered, but does not count as missing
+        is_lost = _cluster_lacks(other, copy, self._situation)
+        stays_unchanged = step is None or step.action is RestoreAction.KEEP
+        if is_lost is False and stays_unchanged:
+            # the cluster has the copy's data, and the restore does not remove it
+            return None
+        is_missing = bool(is_lost) and self._is_wanted(copy, is_newer=is_newer)
+        return OtherCopy(other.folder, copy, is_newer, is_missing=is_missing)
+
+    def _is_better(self, copy: SavedStream, *, is_newer: bool) -> bool:
+        """Tell whether a stream of another backup is selected, and has data that the chosen backup lacks."""
+        step = self._steps.get(copy.key)
+        if step is None:
+            # the plan lacks this stream, so any copy is better if the selection covers it
+            is_account_selected = not self._selection.accounts or copy.account in self._accounts
+            return is_account_selected and not self._selection.streams
+        # a mirror that the plan rebuilds is filled again from its restored origin
+        if copy.key in self._plan.mirrors:
+            return False
+        if is_newer:
+            return copy.last_seq > 0 and copy.last_seq != step.saved.last_seq
+        return is_fuller(copy, step.saved)
+
+    def _is_wanted(self, copy: SavedStream, *, is_newer: bool) -> bool:
+        """Tell whether the operator presumably wants the data of a stream from another backup.
+
+        An operator who has named a backup does not want the data after it. Older data is wanted only for a stream
+        that gets no messages from the chosen backup.
+        """
+        if is_newer:
+            return self._backup.is_default
+        step = self._steps.get(copy.key)
+        gets_messages = step is not None and step.action.changes and step.saved.messages
+        return self._wants_older_data and not gets_messages
 
 
 def _cluster_lacks(backup: Backup, saved: SavedStream, situation: Situation) -> bool | None:

@@ -187,22 +187,35 @@ def select(manifest: Manifest, selection: Selection) -> tuple[list[str], list[Sa
     Without these options, everything is selected. With ``--stream``, only the accounts of those streams are. Raises
     ``UsageError`` for a name that is unknown or ambiguous.
     """
-    if selection.accounts:
-        account_keys = dict.fromkeys(_find_account_key(manifest, name) for name in selection.accounts)
-    else:
-        account_keys = dict.fromkeys(account.id for account in manifest.accounts)
+    account_keys = _selected_accounts(manifest, selection)
     streams = [stream for stream in manifest.streams if stream.account in account_keys]
     if not selection.streams:
         return list(account_keys), streams
+    named_streams = _named_streams(streams, selection)
+    return list(dict.fromkeys(stream.account for stream in named_streams)), named_streams
 
+
+def _selected_accounts(manifest: Manifest, selection: Selection) -> Collection[str]:
+    """Return the public keys of the accounts that ``--account`` names, or else of all; in order, each once."""
+    if selection.accounts:
+        return dict.fromkeys(_find_account_key(manifest, name) for name in selection.accounts)
+    return dict.fromkeys(account.id for account in manifest.accounts)
+
+
+def _named_streams(streams: list[SavedStream], selection: Selection) -> list[SavedStream]:
+    """Return the streams that ``--stream`` names. Raises ``UsageError`` for a name that is unknown or ambiguous."""
     if not selection.accounts:
-        # the name of a system bucket means that bucket, and not the users' mirrors of it, which have no archive
-        system_buckets = {stream.name for stream in streams if stream.archive and stream.name in SYSTEM_BUCKETS}
-        streams = [stream for stream in streams if stream.archive or stream.name not in system_buckets]
+        # the name of a system bucket means that bucket, and not the users' mirrors of it
+        streams = _without_system_bucket_mirrors(streams)
     for name in selection.streams:
         _check_stream_name(name, streams, is_account_selected=bool(selection.accounts))
-    streams = [stream for stream in streams if stream.name in selection.streams]
-    return list(dict.fromkeys(stream.account for stream in streams)), streams
+    return [stream for stream in streams if stream.name in selection.streams]
+
+
+def _without_system_bucket_mirrors(streams: list[SavedStream]) -> list[SavedStream]:
+    """Leave out the users' mirrors of saved system buckets. Such a mirror has the bucket's name, but no archive."""
+    system_buckets = {stream.name for stream in streams if stream.archive and stream.name in SYSTEM_BUCKETS}
+    return [stream for stream in streams if stream.archive or stream.name not in system_buckets]
 
 
 def _find_account_key(manifest: Manifest, name: str) -> str:
@@ -525,10 +538,7 @@ def _plan_up_to_date_stream(
     """
     lacks_data = situation.lacks_data.get(saved.key, False)
     may_lack_data = lacks_data is not False  # ``None`` means that the counts prove nothing
-    permanent_consumers = {
-        consumer.name for consumer in saved.consumers if not consumer.config.get("inactive_threshold")
-    }
-    lost_consumers = sorted(permanent_consumers - {consumer.name for consumer in existing.consumers})
+    lost_consumers = _lost_consumers(saved, existing)
     if not lacks_data and not lost_consumers:
         reason = "It was restored earlier" if was_restored else ""
         return StreamStep(saved, RestoreAction.KEEP, existing, reason, may_lack_data=may_lack_data)
@@ -539,6 +549,12 @@ def _plan_up_to_date_stream(
     if lacks_data:
         reason = f"It lost data. {reason}"
     return StreamStep(saved, RestoreAction.UNCONFIRMED, existing, reason, may_lack_data=may_lack_data)
+
+
+def _lost_consumers(saved: SavedStream, existing: StreamRecord) -> list[str]:
+    """Return the sorted names of the saved consumers that a stream lacks, except those that expire when inactive."""
+    permanent = {consumer.name for consumer in saved.consumers if not consumer.config.get("inactive_threshold")}
+    return sorted(permanent - {consumer.name for consumer in existing.consumers})
 
 
 def _describe_counts(saved: SavedStream, existing: StreamRecord) -> str:

@@ -102,19 +102,34 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
     These are the streams with fewer replicas, the rebuilt mirrors, and the existing streams that are replaced. The
     streams that stay as they are come last.
     """
-
-    def names_line(steps: Iterable[StreamStep]) -> str:
-        labels = [plan.label(step.saved.key) for step in steps]
-        return f"  {first_few(labels, 2)}"
-
     restored = [step for step in plan.streams if step.action.changes]
     if restored:
-        archived = [step.saved for step in restored if step.saved.archive]
-        messages = sum(stream.messages for stream in archived)
-        size = sum(stream.bytes for stream in archived)
-        yield f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({size_words(size)}):"
-        yield names_line(restored)
+        yield _restore_heading(restored)
+        yield _names_line(plan, restored)
+    yield from _fewer_replicas_lines(plan, restored)
+    mirrors = [step for step in restored if step.saved.key in plan.mirrors]
+    if mirrors:
+        yield f"Of these, rebuild {plural(len(mirrors), 'mirror')} from the restored data:"
+        yield _names_line(plan, mirrors)
+    yield from _existing_stream_lines(plan)
 
+
+def _names_line(plan: RestorePlan, steps: Iterable[StreamStep]) -> str:
+    """Return an indented line that names the first few of these streams."""
+    labels = [plan.label(step.saved.key) for step in steps]
+    return f"  {first_few(labels, 2)}"
+
+
+def _restore_heading(restored: list[StreamStep]) -> str:
+    """Return the line that counts the streams to restore, and the messages and bytes in their archives."""
+    archived = [step.saved for step in restored if step.saved.archive]
+    messages = sum(stream.messages for stream in archived)
+    size = sum(stream.bytes for stream in archived)
+    return f"Restore {plural(len(restored), 'stream')} with {messages:,} messages ({size_words(size)}):"
+
+
+def _fewer_replicas_lines(plan: RestorePlan, restored: list[StreamStep]) -> Iterator[str]:
+    """Yield the streams that are restored with fewer replicas than the policy wants, grouped by the reason."""
     # a stream that is restored has a reason only if its replica count differs from the policy
     reduced = [step for step in restored if step.reason]
     if reduced:
@@ -122,24 +137,25 @@ def _stream_lines(plan: RestorePlan) -> Iterator[str]:
         reasons = [(f"{plan.label(step.saved.key)} ({step.replicas})", step.reason) for step in reduced]
         yield from _group_by_reason(reasons)
 
-    mirrors = [step for step in restored if step.saved.key in plan.mirrors]
-    if mirrors:
-        yield f"Of these, rebuild {plural(len(mirrors), 'mirror')} from the restored data:"
-        yield names_line(mirrors)
 
-    # users' mirrors of system buckets get REPLACE_EMPTY to skip saving them, so do not list them as empty
-    unsaved_mirrors = {step.saved.key for step in mirrors if step.action is RestoreAction.REPLACE_EMPTY}
+def _existing_stream_lines(plan: RestorePlan) -> Iterator[str]:
+    """Yield the existing streams in three groups: replaced as empty, saved and then replaced, and kept."""
     title_by_action = {
         RestoreAction.REPLACE_EMPTY: "Of these, replace {} without messages:",
         RestoreAction.REPLACE: "Of these, save and then replace {} with {:,} messages:",
         RestoreAction.KEEP: "Keep {}:",
     }
     for action, title in title_by_action.items():
-        steps = [step for step in plan.streams if step.action is action and step.saved.key not in unsaved_mirrors]
+        steps = [step for step in plan.streams if step.action is action and not _is_unsaved_mirror(plan, step)]
         if steps:
             messages = sum(step.existing.messages for step in steps if step.existing)
             yield title.format(plural(len(steps), "existing stream"), messages)
-            yield names_line(steps)
+            yield _names_line(plan, steps)
+
+
+def _is_unsaved_mirror(plan: RestorePlan, step: StreamStep) -> bool:
+    """Tell whether a step rebuilds a mirror without saving it. Its action is ``REPLACE_EMPTY``, even with messages."""
+    return step.action is RestoreAction.REPLACE_EMPTY and step.saved.key in plan.mirrors
 
 
 def _warning_lines(backup: Backup, plan: RestorePlan) -> Iterator[str]:
