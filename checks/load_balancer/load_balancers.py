@@ -136,7 +136,7 @@ def lb_websocket_upgrade(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     How it is seen: for each proxy_pass to a WebSocket port, the doctor reads proxy_http_version and the effective
     proxy_set_header lines. A block with its own proxy_set_header lines inherits none. The doctor evaluates maps for a
-    handshake. HAProxy forwards handshakes by default, unless http-request checks remove the headers. Also reported is
+    handshake. HAProxy forwards handshakes by default, unless http-request rules remove the headers. Also reported is
     TLS toward ports without TLS, and the PROXY protocol (send-proxy, proxy_protocol), which no WebSocket port reads.
     With websocket.same_origin, the nodes refuse every page that the load balancer shows with https.
 

@@ -300,7 +300,7 @@ def pods_on_one_machine(cluster: Cluster) -> Iterator[Finding | Gap]:
 
     What else it could be: the Kubernetes cluster has one machine only, as in a test installation.
 
-    By hand: add a check for topology spread or anti-affinity to the Helm chart, by `kubernetes.io/hostname` or
+    By hand: add a rule for topology spread or anti-affinity to the Helm chart, by `kubernetes.io/hostname` or
     `topology.kubernetes.io/zone`.
 
     Verify: `kubectl get pods -o wide` shows different machines.
@@ -564,7 +564,7 @@ def _pods_that_name_their_server(
 def ingress_backend(cluster: Cluster) -> Iterator[Finding | Gap]:
     """An Ingress forwards to a missing port of the nodes, or with the wrong protocol.
 
-    What it means: clients that connect through this check get status 502 or 503 (specification, Load Balancing).
+    What it means: clients that connect through this rule get status 502 or 503 (specification, Load Balancing).
 
     How it is seen: the doctor follows each rule through its Service to a port of the pods. It reports a port that the
     Service does not have, HTTP to the NATS client port, and backend-protocol HTTPS to a WebSocket port without TLS.
