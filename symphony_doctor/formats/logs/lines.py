@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from itertools import chain
@@ -256,11 +257,13 @@ def _syslog_time(header: re.Match[str], clock: Clock) -> float | None:
     day, hour, minute, second = map(int, numbers)
     try:
         year = datetime.fromtimestamp(clock.written_at, clock.zone or UTC).year
-        this_year = datetime(year, month, day, hour, minute, second, tzinfo=clock.zone).timestamp()
-        last_year = datetime(year - 1, month, day, hour, minute, second, tzinfo=clock.zone).timestamp()
+        with suppress(ValueError):  # 29 February can exist only in the year before
+            this_year = datetime(year, month, day, hour, minute, second, tzinfo=clock.zone).timestamp()
+            if this_year <= clock.written_at + _A_DAY:
+                return this_year
+        return datetime(year - 1, month, day, hour, minute, second, tzinfo=clock.zone).timestamp()
     except (ValueError, OverflowError, OSError):
         return None
-    return this_year if this_year <= clock.written_at + _A_DAY else last_year
 
 
 def is_newest_first(data: bytes, clock: Clock) -> bool:

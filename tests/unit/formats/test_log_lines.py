@@ -106,6 +106,12 @@ def test_a_time_without_year_is_the_last_such_time_before_the_file_was_written()
     )
 
 
+@pytest.mark.parametrize("written", [datetime(2028, 3, 1, tzinfo=UTC), datetime(2029, 1, 2, tzinfo=UTC)])
+def test_a_leap_day_without_year_has_a_time(written: datetime) -> None:
+    line = read_line(b"Feb 29 10:00:00 node1 symphony[7]: x", Clock(UTC, written.timestamp()))
+    assert line.at == datetime(2028, 2, 29, 10, tzinfo=UTC).timestamp()
+
+
 def test_a_time_without_zone_is_of_the_zone_that_is_told() -> None:
     east = Clock(timezone(timedelta(hours=2)))
     assert read_line(b"[1] 2026/11/26 00:23:14 [INF] x", east).at == AT
