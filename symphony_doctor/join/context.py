@@ -464,12 +464,16 @@ class JoinContext:
             await self.session.launches.require_running()
             if attempt.waited > _LATE_NODE_SECONDS and not has_tried_restart:
                 has_tried_restart = True
-                late_new_nodes = [node for node in self.others if node.name in missing_names and not node.is_member]
-                for node in late_new_nodes:
-                    await self.restart(system, node, "the meta group does not have it yet")
+                await self._restart_late_nodes(system, missing_names)
         if leader is None:
             raise JoinFailed(f"no meta leader within {timeout_seconds:g} s. Check the routes between the nodes")
         raise JoinFailed(f"nodes missing in the meta group: {', '.join(sorted(missing_names))}. Check their logs")
+
+    async def _restart_late_nodes(self, system: JetStream, missing_names: set[str]) -> None:
+        """Restart the new nodes that the meta group still lacks, because their routes may have missed subscriptions."""
+        late_new_nodes = [node for node in self.others if node.name in missing_names and not node.is_member]
+        for node in late_new_nodes:
+            await self.restart(system, node, "the meta group does not have it yet")
 
     async def remove(self, system: JetStream, name: str) -> None:
         """Remove a node that is down from the meta group, which gives its replicas to other nodes.

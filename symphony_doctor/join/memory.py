@@ -16,6 +16,7 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from symphony_doctor.formats.nats.api_responses import StreamInfo
 from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.closing import close_stream, closed, is_closed, restoring
 from symphony_doctor.jetstream.concurrency import for_each
@@ -119,13 +120,21 @@ def obstacle(stream: StreamRecord, server: ServerState, cluster: str) -> str:
         return "a server without a quorum cannot back it up"
     if server.version not in NEW_ARCHIVES:
         return f"NATS {server.version} cannot back it up"
-    placement = stream.config.get("placement") or {}
-    required_tags = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}
-    required_cluster = placement.get("cluster") or cluster
-    matches_placement = required_tags <= set(server.tags) and required_cluster == cluster
+    matches_placement = _placement_allows(stream, server, cluster)
     if cluster and not matches_placement:
         return f"its placement does not match {server.name}"
     return ""
+
+
+def _placement_allows(stream: StreamRecord, server: ServerState, cluster: str) -> bool:
+    """Tell whether a server in the named ``cluster`` has the tags and the cluster that a stream's placement requires.
+
+    A tag that begins with "!" is an exclusion, not a requirement, and is ignored here.
+    """
+    placement = stream.config.get("placement") or {}
+    required_tags = {tag.lower() for tag in placement.get("tags") or () if not tag.startswith("!")}
+    required_cluster = placement.get("cluster") or cluster
+    return required_tags <= set(server.tags) and required_cluster == cluster
 
 
 def restart_losses(streams: Collection[StreamRecord], server: ServerState, cluster: str) -> Iterator[NamedLoss]:
@@ -225,30 +234,49 @@ async def bring_back(client: JetStream, stream: StreamRecord, path: Path) -> str
     """
     info = await client.find_stream(stream.name)
     backup_end = last_sequence(path)  # None without a backup
-    if info is not None:
-        is_half_restored = backup_end is not None and restoring(info.config) == path.name
-        lacks_backed_up_messages = backup_end and not info.state.last_seq
-        if is_half_restored:
-            info = None  # an interrupted restore is repeated
-        elif is_closed(info.config, _PLACEHOLDER) or lacks_backed_up_messages:
-            await client.delete_stream(stream.name, info)
-            info = None
-
-    if info is None and backup_end is None:
-        await create_again(client, stream)
-        return f"stream {stream.name} is empty: its server stopped before it had a backup" if stream.last else ""
-    if info is None:
+    if info is None or await _clear_for_restore(client, stream.name, info, path, backup_end):
+        if backup_end is None:
+            await create_again(client, stream)
+            return f"stream {stream.name} is empty: its server stopped before it had a backup" if stream.last else ""
         await restore(client, {**stream.config, "num_replicas": 1}, path)
     elif is_closed(info.config, _FROZEN):
-        # an interrupted test of the backup can have left its trial stream
-        await client.delete_stream(trial_name(stream.name))
-        await client.update_stream(stream.config)
+        await _unfreeze(client, stream)
     elif info.state.last_seq < (backup_end or 0):
         return f"a client created stream {stream.name} again before it was restored. Its backup is {path}"
+    await _resume_durable_consumers(client, stream)
+    return ""
+
+
+async def _clear_for_restore(
+    client: JetStream, name: str, info: StreamInfo, backup_path: Path, backup_end: int | None
+) -> bool:
+    """Make way for the restore of a stream whose name is in use. Return false if the existing stream must stay.
+
+    The join's placeholder is deleted. So is a stream that has never had a message, if the backup has had some:
+    ``backup_end`` is the last sequence in the backup, or ``None`` without a backup. A stream that an interrupted
+    restore of this backup has left is not deleted here, because that restore is simply repeated.
+    """
+    is_half_restored = backup_end is not None and restoring(info.config) == backup_path.name
+    if is_half_restored:
+        return True
+    lacks_backed_up_messages = backup_end and not info.state.last_seq
+    if is_closed(info.config, _PLACEHOLDER) or lacks_backed_up_messages:
+        await client.delete_stream(name, info)
+        return True
+    return False
+
+
+async def _unfreeze(client: JetStream, stream: StreamRecord) -> None:
+    """Give a frozen stream its original configuration back."""
+    # an interrupted test of the backup can have left its trial stream
+    await client.delete_stream(trial_name(stream.name))
+    await client.update_stream(stream.config)
+
+
+async def _resume_durable_consumers(client: JetStream, stream: StreamRecord) -> None:
     for consumer in stream.consumers:
         if consumer.is_durable:
             await _resume_consumer(client, stream.name, consumer)
-    return ""
 
 
 async def create_again(client: JetStream, stream: StreamRecord) -> None:

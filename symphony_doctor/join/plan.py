@@ -15,6 +15,7 @@ from symphony_doctor.changes.system_key import seed_holder
 from symphony_doctor.derivation.node_files import NodeFiles, PlannedNode, plan_nodes, read_nodes
 from symphony_doctor.derivation.route_hosts import resolve
 from symphony_doctor.errors import InputError, UsageError
+from symphony_doctor.jetstream.client import JetStream
 from symphony_doctor.jetstream.login import Endpoint, connect
 from symphony_doctor.jetstream.server_reports import ServerState, StreamRecord, read_all_streams, read_state
 from symphony_doctor.join.certificates import certificate_copies
@@ -272,13 +273,7 @@ async def _future_room(
     has_quorum = bool(primary.leader)
     primary_node = nodes[0]
     member_names = {node.name for node in nodes if node.is_member}
-    uses = []
-    for stream in streams:
-        replica_nodes = sorted(member_names.intersection(stream.copies)) if has_quorum else [primary_node.name]
-        use = StreamUse.from_api(
-            stream.account, stream.config, size=stream.size, nodes=replica_nodes, consumers=len(stream.consumers)
-        )
-        uses.append(use)
+    uses = _stream_uses(streams, nodes, has_quorum=has_quorum)
 
     node_rooms = [room for room in current_room.nodes if has_quorum and room.name in member_names]
     for node in nodes:
@@ -300,6 +295,23 @@ async def _future_room(
         )
         node_rooms.append(node_room)
     return Room.of(node_rooms, current_room.accounts.values(), uses)
+
+
+def _stream_uses(streams: Sequence[StreamRecord], nodes: Sequence[PlannedNode], *, has_quorum: bool) -> list[StreamUse]:
+    """Return how much storage each stream uses, and on which nodes, before a join gives it more replicas.
+
+    In a cluster with a quorum, a stream stays on the members that have it. Otherwise it is only on the primary, which
+    is the first of the ``nodes``.
+    """
+    member_names = {node.name for node in nodes if node.is_member}
+    uses = []
+    for stream in streams:
+        replica_nodes = sorted(member_names.intersection(stream.copies)) if has_quorum else [nodes[0].name]
+        use = StreamUse.from_api(
+            stream.account, stream.config, size=stream.size, nodes=replica_nodes, consumers=len(stream.consumers)
+        )
+        uses.append(use)
+    return uses
 
 
 async def _system_memory(shell: NodeShell) -> int | None:
@@ -326,18 +338,33 @@ async def _primary(
                 raise InputError(f"{name} does not report its state. Use system-account credentials for --creds")
             leader = await read_state(system, state.leader) if state.leader else None
             if leader is not None:
-                # a leader reports a killed peer as current for some seconds
-                dead = [peer for peer in leader.peers if peer in replaced and await read_state(system, peer) is None]
-                leader = replace(leader, peers=tuple(peer for peer in leader.peers if peer not in dead))
-                voters = {leader.name, *leader.peers}.difference(torn)
-                # a leader notices only after a while that it has lost the quorum
-                if len(voters) <= leader.size // 2:
+                leader = await _without_dead_peers(system, leader, replaced)
+                if not _has_quorum(leader, torn):
                     state = replace(state, leader="")
                     leader = None
             servers = (leader.name, *leader.peers) if leader is not None else (name,)
             return state, leader, await read_all_streams(system, servers)
     except RepairRefused as error:
         raise InputError(f"{name}: {error}") from None
+
+
+async def _without_dead_peers(system: JetStream, leader: ServerState, replaced: Sequence[str]) -> ServerState:
+    """Return the meta leader's state without those of the ``replaced`` peers that do not respond.
+
+    After a peer is killed, the leader still reports it as current for some seconds.
+    """
+    dead = [peer for peer in leader.peers if peer in replaced and await read_state(system, peer) is None]
+    return replace(leader, peers=tuple(peer for peer in leader.peers if peer not in dead))
+
+
+def _has_quorum(leader: ServerState, torn: Collection[str]) -> bool:
+    """Tell whether the meta leader and its current peers are a majority of the meta group.
+
+    Being the leader does not prove that, because a leader notices only after a while that it has lost the quorum. The
+    ``torn`` servers do not count, because they have no Raft state.
+    """
+    voters = {leader.name, *leader.peers}.difference(torn)
+    return len(voters) > leader.size // 2
 
 
 def _require_all_members(files: Sequence[NodeFiles], leader: ServerState, replaced: Sequence[str]) -> None:
@@ -413,13 +440,23 @@ async def _unused_stream_counts(
                 f"{node.name}: {node.before.store} has {len(in_cluster_accounts)} streams of this cluster, so its disk "
                 "is not lost. Start this node, or move the directory away if it is not needed"
             )
-        only_here = [name for account, name in in_cluster_accounts if (account, name) not in cluster_streams]
-        if only_here:
-            raise InputError(
-                f"{node.name}: {node.before.store} has {len(only_here)} streams that the primary does not have, such "
-                f"as {only_here[0]}. Move the directory away if they are not needed, or choose the other node as the "
-                "primary"
-            )
+        _require_known_streams(node, in_cluster_accounts, cluster_streams)
         if on_disk:
             counts[node.name] = len(on_disk)
     return counts
+
+
+def _require_known_streams(
+    node: PlannedNode, node_streams: Sequence[tuple[str, str]], cluster_streams: Collection[tuple[str, str]]
+) -> None:
+    """Raise ``InputError`` if a new node has a stream that the cluster lacks. Each stream is an account and a name.
+
+    The join moves the store of a new node aside, so no server would serve that stream afterwards.
+    """
+    only_here = [name for account, name in node_streams if (account, name) not in cluster_streams]
+    if only_here:
+        raise InputError(
+            f"{node.name}: {node.before.store} has {len(only_here)} streams that the primary does not have, such "
+            f"as {only_here[0]}. Move the directory away if they are not needed, or choose the other node as the "
+            "primary"
+        )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -66,19 +66,36 @@ def require_lost(
     name may be running if it belongs to a new node that was started by hand. And a lost server may have been removed
     from the meta group by hand already.
     """
-    nodes_to_add = [node for node in files if node.server_name not in current]
+    _require_not_running(files, current, replaced)
     down_names = [name for name in replaced if name not in current]
+    _require_peers(cluster, down_names, current)
+
+
+def _require_not_running(files: Sequence[NodeFiles], running: Collection[str], replaced: Sequence[str]) -> None:
+    """Raise ``UsageError`` if a ``replaced`` server is running, unless it is a new node that was started by hand.
+
+    ``files`` are those of the nodes that the user has specified, the primary first. A new node can have taken the name
+    of a lost one, so a running server counts as new if it is among those nodes. That does not hold if there are more
+    nodes to add than replaced servers that are down: the surplus node would take the place of a running server.
+    """
+    nodes_to_add = [node for node in files if node.server_name not in running]
+    down_names = [name for name in replaced if name not in running]
     specified_names = {node.server_name for node in files[1:]}
-    # a further node would take the place of a running server
     has_surplus_node = len(nodes_to_add) > len(down_names)
     for name in replaced:
         is_new_node_started_by_hand = name in specified_names and not has_surplus_node
-        if name in current and not is_new_node_started_by_hand:
+        if name in running and not is_new_node_started_by_hand:
             raise UsageError(f"{name} is up. Stop it first, because --replace is for a node that is down")
 
-    down_peers = stored_peers(cluster) - {peer_id(name) for name in current}
-    # a removal by hand leaves an even number of peers, which all run
-    may_be_removed_already = not down_peers and len(current) % 2 == 0
+
+def _require_peers(cluster: Cluster, down_names: Sequence[str], running: Collection[str]) -> None:
+    """Raise ``UsageError`` if one of the servers to replace, the ``down_names``, is not a peer of the meta group.
+
+    The operator may have removed the lost server by hand already. That leaves an even number of peers, which are all
+    running, such as two out of three. In that state any name is accepted.
+    """
+    down_peers = stored_peers(cluster) - {peer_id(name) for name in running}
+    may_be_removed_already = not down_peers and len(running) % 2 == 0
     for name in down_names:
         if peer_id(name) not in down_peers and not may_be_removed_already:
             names = sorted(name_of(cluster, peer) or f"the peer with the ID {peer}" for peer in down_peers)
@@ -98,35 +115,54 @@ def plan_replacement(
     lost_servers = [name for name in replaced if name not in member_names]
     # the data that only the lost servers had
     predicted_losses = lost_with(cluster, Operation.REMOVE, lost_servers) if lost_servers else ()
-    lost_streams = tuple(
-        LostStream(loss.account, loss.stream)
-        for loss in predicted_losses
-        if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM and not loss.may_survive
-    )
+    lost_streams = _certainly_lost_streams(predicted_losses)
     losses = [_as_named_loss(loss, lost_servers) for loss in predicted_losses]
     if inherits:
-        primary = nodes[0].name
-        losses.extend(
-            NamedLoss(name, f"Writes that {name} acknowledged are lost if {primary} never got them")
-            for name in lost_servers
-        )
+        losses += _unreplicated_write_losses(lost_servers, primary=nodes[0].name)
         if needs_key:
             # the primary must stop, and without the system account its memory streams are known only from its disk
             losses += _memory_stream_losses(cluster, {loss.key for loss in losses})
 
-    accounts = {stream.account for stream in lost_streams}
-    for node in cluster.nodes:
-        accounts.update(key.account for key in held_streams(node))
-    planned_names = {node.name for node in nodes}
     replacement = Replacement(
         names=tuple(replaced),
-        removed=tuple(name for name in lost_servers if name not in planned_names),
+        removed=_names_not_reused(lost_servers, nodes),
         lost_streams=lost_streams,
-        accounts=tuple(sorted(accounts)),
+        accounts=_accounts_with_streams(cluster, lost_streams),
         former_hosts=_former_hosts(nodes),
         key_node=key_node(nodes, inherits=inherits).name if needs_key else "",
     )
     return replacement, losses
+
+
+def _certainly_lost_streams(losses: Sequence[OnlyCopy | PossibleLoss]) -> tuple[LostStream, ...]:
+    """Return the streams among predicted losses whose only replica is certainly gone."""
+    return tuple(
+        LostStream(loss.account, loss.stream)
+        for loss in losses
+        if isinstance(loss, OnlyCopy) and loss.content is Content.STREAM and not loss.may_survive
+    )
+
+
+def _unreplicated_write_losses(lost_servers: Sequence[str], primary: str) -> list[NamedLoss]:
+    """Return a loss for each lost server: it may have acknowledged writes that the surviving primary never got."""
+    return [
+        NamedLoss(name, f"Writes that {name} acknowledged are lost if {primary} never got them")
+        for name in lost_servers
+    ]
+
+
+def _names_not_reused(lost_servers: Sequence[str], nodes: Sequence[PlannedNode]) -> tuple[str, ...]:
+    """Return the lost servers whose names none of the planned nodes takes."""
+    planned_names = {node.name for node in nodes}
+    return tuple(name for name in lost_servers if name not in planned_names)
+
+
+def _accounts_with_streams(cluster: Cluster, lost_streams: Sequence[LostStream]) -> tuple[str, ...]:
+    """Return the sorted accounts that have a stream on any node, or had one of the lost streams."""
+    accounts = {stream.account for stream in lost_streams}
+    for node in cluster.nodes:
+        accounts.update(key.account for key in held_streams(node))
+    return tuple(sorted(accounts))
 
 
 def key_node(nodes: Sequence[PlannedNode], *, inherits: bool) -> PlannedNode:
@@ -184,18 +220,23 @@ def require_quorum_nodes(
             f"a quorum only from the last node of a cluster. {doctor_command('run --ssh')} shows the repair"
         )
     replaces_all_others = {peer_id(name) for name in replaced} == other_peers
-    if replaces_all_others:
-        if count != len(other_peers):
-            raise UsageError(f"{primary} has no quorum. Specify {len(other_peers)} new nodes, one for each lost node")
-        return
+    if not replaces_all_others:
+        raise _wrong_replace_error(primary, name_by_peer, replaced)
+    if count != len(other_peers):
+        raise UsageError(f"{primary} has no quorum. Specify {len(other_peers)} new nodes, one for each lost node")
 
+
+def _wrong_replace_error(primary: str, name_by_peer: Mapping[str, str], replaced: Sequence[str]) -> UsageError:
+    """Return the error for ``--replace`` options that omit a peer of the primary, or name a server that is not a peer.
+
+    ``name_by_peer`` has the name of each peer by its ID. The name is empty if it is unknown.
+    """
     names = sorted(name or f"a node with the peer ID {peer}" for peer, name in name_by_peer.items())
     unreplaced = [name or "NAME" for name in sorted(name_by_peer.values()) if name not in replaced]
     if not unreplaced:
-        # --replace has all peers, and a further name
-        raise UsageError(f"--replace: the only peers of {primary} are {join_names(names)}")
+        return UsageError(f"--replace: the only peers of {primary} are {join_names(names)}")
     options = " ".join(f"--replace {name}" for name in unreplaced)
-    raise UsageError(
+    return UsageError(
         f"{primary} is in a cluster without a quorum, because {join_names(names)} are down. If their disks are lost, "
         f"specify {len(names)} new nodes and add {options}"
     )

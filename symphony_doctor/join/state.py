@@ -63,19 +63,27 @@ def as_stopped(
     # a memory stream has no files, unless a file stream has taken its name since the report
     streams = [stream for path, stream in reported_by_path.items() if not stream.is_file and path not in changed_paths]
     for path, consumer_names in _consumers_by_stream(metafiles).items():
-        account, _, name = path.split("/")
         stream = reported_by_path.get(path)
         if path in changed_paths:
-            created, config = _decode_metafile(path, metafiles[path])
-            if stream is None or stream.created != created:
-                # a client created the stream after the report
-                stream = StreamRecord(account, name, config, 0, 0, 0, created=created)
-            stream = replace(stream, config=config)
-        # the server did not load the other streams, because their accounts are gone
+            stream = _stream_from_metafile(path, metafiles[path], stream)
+        # a stream that is on the disk, but neither reported nor changed, was not loaded, because its account is gone
         if stream is not None and stream.is_file and path in metafiles:
             consumers = tuple(_consumers_at_stop(stream, consumer_names, changed_paths, metafiles))
             streams.append(replace(stream, consumers=consumers))
     return tuple(streams)
+
+
+def _stream_from_metafile(directory: str, metafile: bytes, reported: StreamRecord | None) -> StreamRecord:
+    """Return a stream whose meta.inf has changed since the server's last report, with the configuration in that file.
+
+    If the file has the creation time of the ``reported`` stream, a client has only updated that stream. Otherwise a
+    client has created the stream after the report, so nothing is known of its messages, and it is recorded as empty.
+    """
+    account, _, name = directory.split("/")
+    created, config = _decode_metafile(directory, metafile)
+    if reported is not None and reported.created == created:
+        return replace(reported, config=config)
+    return StreamRecord(account, name, config, 0, 0, 0, created=created)
 
 
 def _consumers_by_stream(directories: Iterable[str]) -> dict[str, list[str]]:

@@ -164,11 +164,7 @@ class Join:
         record = self.record
         primary = self.context.primary
         for attempts_left in reversed(range(_MAX_STOP_ATTEMPTS)):
-            # without digests, the record has no usable report, and only a running server can give one
-            if not await context.is_up() and record.digests is None:
-                await context.start((primary,))
-            if record.digests is None or await context.is_up():
-                await self._record_streams()
+            await self._refresh_stream_report()
             await context.stop((primary,))
             metafiles = await read_metafiles(primary.shell, primary.before.store, is_running=False)
             try:
@@ -183,6 +179,18 @@ class Join:
             else:
                 require_all_recorded(primary.name, metafiles, record.streams)
                 return
+
+    async def _refresh_stream_report(self) -> None:
+        """Write the primary's report of its streams to the join record, unless it is down and has reported before.
+
+        A report is usable only with the digests of the meta.inf files from the same time. Only a running server can
+        give a report, so a primary that is down is started if the record has no usable one.
+        """
+        context = self.context
+        if not await context.is_up() and self.record.digests is None:
+            await context.start((context.primary,))
+        if self.record.digests is None or await context.is_up():
+            await self._record_streams()
 
     async def _record_streams(self) -> None:
         """Record the streams that the running primary reports, and back up those in memory.
@@ -309,10 +317,14 @@ class Join:
                 for node in new_nodes:
                     await context.start((node,))
                     await context.members(system, {node.name})  # waits until the meta group has the node
-                for name in self.record.replaced:
-                    if all(node.name != name for node in context.nodes):
-                        await context.remove(system, name)
+                await self._remove_lost_peers(system)
         context.complete(Phase.STARTED)
+
+    async def _remove_lost_peers(self, system: JetStream) -> None:
+        """Remove the replaced servers from the meta group, except those whose names a new node has taken."""
+        for name in self.record.replaced:
+            if all(node.name != name for node in self.context.nodes):
+                await self.context.remove(system, name)
 
     async def _get_system_account(self) -> None:
         """Get the system account and record the streams, if the plan was made without it."""

@@ -143,14 +143,9 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> N
     primary = context.primary.name
     node_count = len(context.nodes)
     all_streams = await context.streams(system)
-    blocked_accounts = await context.blocked_accounts(system, all_streams)
-    for account, why in blocked_accounts.items():
-        raise JoinFailed(f"no credentials for account {account}: {why}. Use --temporary-keys or --repair-creds FILE")
+    await _require_credentials(context, system, all_streams)
     streams = with_own_data(all_streams)
-    not_on_primary = [stream for stream in streams if primary not in stream.copies]
-    room_refusals = without_room(await context.room(), not_on_primary, node_count)
-    for (_, name), reason in room_refusals.items():
-        raise JoinFailed(f"stream {name} is not on {primary}, and cannot get a replica there. {reason}")
+    await _require_room_on_primary(context, streams)
     context.tell(f"Moving {len(streams)} streams to {primary} alone")
     scaling_slots = asyncio.Semaphore(AT_ONCE)
 
@@ -186,6 +181,25 @@ async def _move_streams_to_primary(context: JoinContext, system: JetStream) -> N
     await context.in_accounts(system, streams, move_batch, node_count)
     context.record.streams = await _wait_until_moved(context, system, {stream.key for stream in streams})
     context.record.carried = ()  # no backup of a memory stream is current any more
+
+
+async def _require_credentials(context: JoinContext, system: JetStream, streams: Sequence[StreamRecord]) -> None:
+    """Raise ``JoinFailed`` for the first account of these streams that the doctor cannot log in to."""
+    blocked_accounts = await context.blocked_accounts(system, streams)
+    for account, why in blocked_accounts.items():
+        raise JoinFailed(f"no credentials for account {account}: {why}. Use --temporary-keys or --repair-creds FILE")
+
+
+async def _require_room_on_primary(context: JoinContext, streams: Iterable[StreamRecord]) -> None:
+    """Raise ``JoinFailed`` for the first stream that the primary lacks, and that has no room for a replica there.
+
+    Such a stream reaches the primary by being scaled to all nodes, so it needs room for that many replicas.
+    """
+    primary = context.primary.name
+    not_on_primary = [stream for stream in streams if primary not in stream.copies]
+    room_refusals = without_room(await context.room(), not_on_primary, len(context.nodes))
+    for (_, name), reason in room_refusals.items():
+        raise JoinFailed(f"stream {name} is not on {primary}, and cannot get a replica there. {reason}")
 
 
 async def _wait_until_moved(
@@ -299,11 +313,7 @@ async def leave(context: JoinContext) -> None:
         async def recreate_and_compare(client: JetStream, batch: Sequence[StreamRecord]) -> None:
             """Recreate the memory streams and consumers of one account that the restart has lost, and compare."""
             account = batch[0].account
-            for stream in batch:
-                if not stream.is_file:
-                    await create_again(client, stream)
-                elif stream.key in served_keys:
-                    await create_consumers(client, stream)
+            await _recreate_lost_in_restart(client, batch, served_keys)
             surviving = [stream for stream in batch if stream.key in served_keys]
             ledger = ledger_of(client, system, 1, context.tell)
             before = Record(account, recorded(record, surviving), await read_full(ledger.account, None))
@@ -317,3 +327,18 @@ async def leave(context: JoinContext) -> None:
         await context.remove_keys(system, 1)
     if not record.lost:
         context.file.remove_backups(record)
+
+
+async def _recreate_lost_in_restart(
+    client: JetStream, streams: Iterable[StreamRecord], served_keys: Collection[tuple[str, str]]
+) -> None:
+    """Create again what a restart loses: the memory streams, and the consumers of file streams that were in memory.
+
+    ``served_keys`` has the account and the name of each stream that the server has now. A file stream that is not
+    among them is skipped.
+    """
+    for stream in streams:
+        if not stream.is_file:
+            await create_again(client, stream)
+        elif stream.key in served_keys:
+            await create_consumers(client, stream)

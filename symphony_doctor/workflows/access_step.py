@@ -40,17 +40,22 @@ def offer(session: ChangeSession, options: Iterable[str], without: str = "", pur
     In a terminal, options that are only permits are omitted. Elsewhere ``--yes`` is added, except to a dry run.
     """
     arguments = [argument for argument in session.options.typed if argument != without]
-    if session.dialogue.can_ask:
-        # in a terminal, the plan proposes all other options, and a question confirms them
-        needed = [option for option in options if option in _NEVER_PROPOSED]
-    else:
-        needed = list(options)
-        if "--dry-run" not in arguments:
-            needed.append("--yes")
+    needed = _options_to_type(options, can_ask=session.dialogue.can_ask, is_dry_run="--dry-run" in arguments)
     added = [option for option in dict.fromkeys(needed) if option not in session.options.typed]
     end_of_options = arguments.index("--") if "--" in arguments else len(arguments)
     command = shell_line("symphony-doctor", *arguments[:end_of_options], *added, *arguments[end_of_options:])
     return f"To {purpose}, run:\n  {command}"
+
+
+def _options_to_type(options: Iterable[str], *, can_ask: bool, is_dry_run: bool) -> list[str]:
+    """Return which options the user must type, of those that a command needs.
+
+    In a terminal, the plan proposes most options and a question confirms them, so only the others must be typed.
+    Without a terminal, nobody can answer, so all must be typed, and ``--yes`` too unless the command is a dry run.
+    """
+    if can_ask:
+        return [option for option in options if option in _NEVER_PROPOSED]
+    return list(options) if is_dry_run else [*options, "--yes"]
 
 
 def ssh_option(session: ChangeSession) -> list[str]:
@@ -69,18 +74,24 @@ def advice_without_ssh(session: ChangeSession) -> str:
     That command can still repair the local node. Return an empty string if there is no local node, if all running
     nodes were read, or if ``--ssh`` was not typed or has a value.
     """
-    # the appended "--" makes a final --ssh look like one that another option follows
-    typed = (*session.options.typed, "--")
-    has_ssh_without_value = any(
-        argument == "--ssh" and following.startswith("-") for argument, following in pairwise(typed)
-    )
     has_local_node = any(directory.host is None for directory in session.request.directories)
-    running = {node.name for node in session.cluster.nodes if node.is_up}
-    has_unread_node = any(node.name in running and "files" not in node.sources for node in session.report.nodes)
-    if not (has_ssh_without_value and has_local_node and has_unread_node):
+    if not (_has_bare_ssh_option(session.options.typed) and has_local_node and _has_unread_running_node(session)):
         return ""
     command = offer(session, (), without="--ssh", purpose="repair what is possible without SSH")
     return "\n".join((*access_problems(session.report), command))
+
+
+def _has_bare_ssh_option(arguments: Sequence[str]) -> bool:
+    """Tell whether ``--ssh`` was typed without a value: it is the last argument, or another option follows it."""
+    return any(
+        argument == "--ssh" and following.startswith("-") for argument, following in pairwise((*arguments, "--"))
+    )
+
+
+def _has_unread_running_node(session: ChangeSession) -> bool:
+    """Tell whether a node is up, but its files could not be read."""
+    running = {node.name for node in session.cluster.nodes if node.is_up}
+    return any(node.name in running and "files" not in node.sources for node in session.report.nodes)
 
 
 def diagnosis(session: ChangeSession) -> str:
@@ -173,13 +184,8 @@ async def get_system_account(
 
     may_lose_data = not is_alone and _has_unconfirmed_loss(session, plan)
     if not dialogue.can_ask:
-        if plan.pauses and not options.allow_pause:
-            missing_options.append("--allow-pause")
-        if may_lose_data:
-            missing_options.append(f"--yes-destructive={plan.node}")
-    # Push the key to other nodes only if they have the same system account. A listing of streams shows that, because it
-    # needs a working meta group.
-    if is_alone and not any(isinstance(listing.streams, Seen) for listing in cluster.listings):
+        missing_options += _options_instead_of_questions(session, plan, may_lose_data=may_lose_data)
+    if is_alone and not _peers_share_system_account(session):
         plan = replace(plan, spreads=False)
 
     _show_plan(session, (*plan.lines, next_work, *keys_lines(session, accounts)))
@@ -191,6 +197,24 @@ async def get_system_account(
     async with session.change() as change, adding_key(change, plan):
         dialogue.tell("The key stays, however the rest of the plan ends.\n")
     session.confirm_next_plan()
+
+
+def _options_instead_of_questions(session: ChangeSession, plan: KeyPlan, *, may_lose_data: bool) -> list[str]:
+    """Return the options still needed to accept the pause and the data loss of a restart, when nobody can be asked."""
+    options = []
+    if plan.pauses and not session.options.allow_pause:
+        options.append("--allow-pause")
+    if may_lose_data:
+        options.append(f"--yes-destructive={plan.node}")
+    return options
+
+
+def _peers_share_system_account(session: ChangeSession) -> bool:
+    """Tell whether the other nodes are known to have the same system account, so that a key may be pushed to them.
+
+    A successful listing of streams shows that, because it needs a working meta group.
+    """
+    return any(isinstance(listing.streams, Seen) for listing in session.cluster.listings)
 
 
 def _missing_key_options(session: ChangeSession, accounts: Sequence[str]) -> list[str]:

@@ -94,11 +94,7 @@ def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | Non
         earlier = Work(command="fix", identity=identity_of(cluster), at=0.0)
 
     servers_to_restart = {name: server_id(cluster, name) for name in nodes_with_new_files(steps)}
-    controlled_nodes = {restart.node for restart in whole_plan.restarts if restart.command}
-    for planned in steps:
-        controlled_nodes.update(planned.step.stops)
-    if whole_plan.key is not None and whole_plan.key.node:
-        controlled_nodes.add(whole_plan.key.node)
+    controlled_nodes = _controlled_nodes(whole_plan)
 
     journal_option = ("--journal", str(session.journal.directory)) if session.options.journal else ()
     access_options = (*session.options.service_options, *journal_option, *session.request.options)
@@ -116,6 +112,16 @@ def _fix_work(session: ChangeSession, whole_plan: WholePlan, earlier: Work | Non
         findings=tuple(sorted({*earlier.findings, *whole_plan.repaired})),
         steps=tuple(planned.id for planned in steps),
     )
+
+
+def _controlled_nodes(whole_plan: WholePlan) -> set[str]:
+    """Return the nodes that the doctor starts or stops in a plan: for a restart, a step, or a new signing key."""
+    nodes = {restart.node for restart in whole_plan.restarts if restart.command}
+    for planned in whole_plan.plan.steps:
+        nodes.update(planned.step.stops)
+    if whole_plan.key is not None and whole_plan.key.node:
+        nodes.add(whole_plan.key.node)
+    return nodes
 
 
 def _remaining_after_fix(work: Work, session: ChangeSession, codes: Collection[str]) -> Work | None:

@@ -226,15 +226,7 @@ def collection_of(request: Request, cluster: Cluster) -> Collection:
     The bundle stores this, so that a report on it can print commands that work on this machine.
     """
     options = options_of(request, cluster)
-    launch = launcher()
-    installed = [node for node in cluster.nodes if isinstance(node.instance, Seen)]
-    has_local_service = any(not is_remote(node.directory or "") for node in installed)
-    if "--sudo" in options:
-        program = launch.with_sudo_option
-    elif has_local_service:
-        program = launch.as_root
-    else:
-        program = launch.as_now
+    program = _program_for_repairs(cluster, options)
     has_relative_path = any(not node.directory.is_absolute() for node in request.directories)
     given_credentials = filter(None, (request.credentials, *request.further_credentials))
     return Collection(
@@ -245,6 +237,19 @@ def collection_of(request: Request, cluster: Cluster) -> Collection:
         controlled=tuple(node.place for node in request.directories if node.service),
         accounts=tuple(by_account(given_credentials)),
     )
+
+
+def _program_for_repairs(cluster: Cluster, options: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the command that starts the doctor on this machine with the rights that a repair needs.
+
+    The repair of a service on this machine needs root, unless the ``options`` have ``--sudo`` already.
+    """
+    launch = launcher()
+    if "--sudo" in options:
+        return launch.with_sudo_option
+    installed = [node for node in cluster.nodes if isinstance(node.instance, Seen)]
+    has_local_service = any(not is_remote(node.directory or "") for node in installed)
+    return launch.as_root if has_local_service else launch.as_now
 
 
 def remote_names(request: Request) -> Iterator[str]:

@@ -64,12 +64,7 @@ class Capturer:
         now = report.generated_at
         causes = [root for root in report.roots if root.severity > Severity.INFO]
         new_causes = [cause for cause in causes if cause.id not in self._seen_at]
-        # forget the causes that have been absent for long
-        self._seen_at = {
-            cause_id: seen_at for cause_id, seen_at in self._seen_at.items() if now - seen_at < _QUIET_SECONDS
-        }
-        for cause in causes:
-            self._seen_at[cause.id] = now
+        self._remember_causes([cause.id for cause in causes], now)
         if report.is_healthy:
             self._last_healthy = report
         if not new_causes:
@@ -83,6 +78,14 @@ class Capturer:
         except DoctorError as error:
             return f"Not captured: {error}"
         return f"Captured {folder}"
+
+    def _remember_causes(self, cause_ids: list[str], now: float) -> None:
+        """Note that these causes were seen now, and forget those that have been absent for ``_QUIET_SECONDS``."""
+        self._seen_at = {
+            cause_id: seen_at for cause_id, seen_at in self._seen_at.items() if now - seen_at < _QUIET_SECONDS
+        }
+        for cause_id in cause_ids:
+            self._seen_at[cause_id] = now
 
     async def _capture(self, folder: Path, report: Report) -> None:
         """Write a bundle, the report and the last healthy report to a new folder, then remove old captures."""

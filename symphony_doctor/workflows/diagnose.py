@@ -181,13 +181,10 @@ async def diagnose_with_snapshot(
     """
     sampler = Sampler(request=request, checks=tuple(checks), secrets=secrets, hosts=hosts, stoppable=stoppable)
     load_problems = tuple(problems)
-    codes_to_confirm: set[str] = set()
-    if confirms and not wait:
-        codes_to_confirm = {check.code for check in sampler.checks}
-    if before is not None:
-        codes_to_confirm -= {finding.code for finding in before.findings}
+    takes_second_sample = confirms and not wait
+    codes_to_confirm = _codes_without_findings(sampler.checks, before) if takes_second_sample else set[str]()
 
-    # the pauses are not those of `poll`, because Ctrl-C must end them
+    # this loop cannot use the function `poll`, because Ctrl-C must be able to end a pause
     deadline = now() + wait
     waiting = _Waiting(sampler.checks, secrets)
     while True:
@@ -208,6 +205,14 @@ async def diagnose_with_snapshot(
         elif await pause_or_stop(pause):
             tell_interrupted()
             return replace(report, is_interrupted=True), cluster
+
+
+def _codes_without_findings(checks: Iterable[Check], report: Report | None) -> set[str]:
+    """Return the codes of the checks that have no finding in a report; all of them without a report."""
+    codes = {check.code for check in checks}
+    if report is not None:
+        codes -= {finding.code for finding in report.findings}
+    return codes
 
 
 class _Waiting:
@@ -316,12 +321,7 @@ def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
     """
     if request.repeated is not None:
         return request.repeated
-    options = []
-    for directory in request.directories:
-        place = str(directory.directory.absolute()) if directory.host is None else directory.place
-        options += ["--node", place]
-    if request.directories and "--sudo" in request.options:
-        options.append("--sudo")
+    options = _directory_options(request)
     if not request.network:
         return tuple(options)
 
@@ -333,6 +333,17 @@ def options_of(request: Request, cluster: Cluster) -> tuple[str, ...]:
         if servers:
             options += ["--server", servers]
     return (*options, *access.tls, *access.credentials)
+
+
+def _directory_options(request: Request) -> list[str]:
+    """Return ``--node`` for each node directory of a request, with a full path, and ``--sudo`` if it was given."""
+    options = []
+    for directory in request.directories:
+        place = str(directory.directory.absolute()) if directory.host is None else directory.place
+        options += ["--node", place]
+    if request.directories and "--sudo" in request.options:
+        options.append("--sudo")
+    return options
 
 
 def access_of(request: Request, cluster: Cluster) -> Access:
@@ -413,16 +424,24 @@ def write(
 
         write_clean(to_json_parts(report), secrets, output, form=FORMS[format_], masked=masked)
         return
-    is_terminal = output is None and sys.stdout.isatty()
+    if output is None:
+        document = _render_for_stdout(report, format_, color=color, verbosity=verbosity)
+    else:
+        document = FORMATS[format_](report, verbosity=verbosity, width=80, color=False)
+    write_clean(document, secrets, output, form=FORMS.get(format_, Form.PLAIN), masked=masked)
+
+
+def _render_for_stdout(report: Report, format_: str, *, color: bool, verbosity: int) -> str:
+    """Render a report for standard output, with the width, the colors and the characters that it can show."""
+    is_terminal = sys.stdout.isatty()
     is_text_on_terminal = is_terminal and format_ == "terminal"
     if is_text_on_terminal:
         report = for_this_reader(report)
     width = shutil.get_terminal_size().columns if is_terminal else 80
-    has_color = output is None and is_colored(color=color)
-    document = FORMATS[format_](report, verbosity=verbosity, width=width, color=has_color)
+    document = FORMATS[format_](report, verbosity=verbosity, width=width, color=is_colored(color=color))
     is_quiet = verbosity < 0
     if is_text_on_terminal and is_quiet:
         document = wrapped_for(sys.stdout, document)
-    if format_ == "terminal" and output is None and is_ascii():
+    if format_ == "terminal" and is_ascii():
         document = to_ascii(document)
-    write_clean(document, secrets, output, form=FORMS.get(format_, Form.PLAIN), masked=masked)
+    return document
