@@ -42,20 +42,28 @@ class Agreement:
             # a no also declines the restarts, and the findings that were to be planned later
             whole_plan = replace(whole_plan, restarts=(), deferred=(), foreseen=(), foresees_key=False)
 
-        steps = []
-        for planned in whole_plan.plan.steps:
-            # a waiting step needs the key for the system account, which was declined with the plan
-            if not is_agreed and planned.id in whole_plan.waiting:
-                continue
-            is_confirmed = self._accepts_loss(planned) if planned.step.risk is Risk.DESTRUCTIVE else is_agreed
-            if is_confirmed:
-                steps.append(planned)
+        steps = self._confirmed_steps(whole_plan, is_agreed=is_agreed)
 
         waiting = whole_plan.waiting & {planned.id for planned in steps}
         restarts = tuple(restart for restart in whole_plan.restarts if self._accepts_restart(restart))
         plan = replace(whole_plan.plan, steps=tuple(steps))
         confirmed = replace(whole_plan, plan=plan, restarts=restarts, waiting=waiting)
         return confirmed if confirmed.needs_key else replace(confirmed, key=None)
+
+    def _confirmed_steps(self, whole_plan: WholePlan, *, is_agreed: bool) -> list[PlannedStep]:
+        """Return the steps that the user accepts. ``is_agreed`` is the answer to the plan as a whole.
+
+        A destructive step gets its own question, even if the plan was declined. The exception is a step that waits for
+        the signing key of the system account, because that key was declined with the plan.
+        """
+        steps = []
+        for planned in whole_plan.plan.steps:
+            if not is_agreed and planned.id in whole_plan.waiting:
+                continue
+            is_confirmed = self._accepts_loss(planned) if planned.step.risk is Risk.DESTRUCTIVE else is_agreed
+            if is_confirmed:
+                steps.append(planned)
+        return steps
 
     def covers(self, whole_plan: WholePlan) -> bool:
         """Tell whether the answers so far leave nothing to ask about a plan."""

@@ -23,15 +23,25 @@ def ask_for_decisions(session: ChangeSession, report: Report, whole_plan: WholeP
     dialogue = session.dialogue
     if not dialogue.can_ask or session.options.dry_run:
         return False
-    unanswered_ids = whole_plan.repaired.union(reported.id for reported in whole_plan.foreseen) - answers.keys()
-    planned = [reported for reported in report.findings if reported.id in unanswered_ids]
-    choices = [reported for reported in planned if is_choice(reported) and not session.options.chooses(reported)]
+    choices = _unanswered_choices(session, report, whole_plan, answers)
     for code, findings in by_key((reported.code, reported) for reported in choices).items():
         dialogue.tell(f"{code} needs your decision:")
         dialogue.show(f"  {line.strip()}" for line in dict.fromkeys(_explanation(findings)))
         is_wanted = dialogue.agrees(f"Add the repair of {code} to the plan?")
         answers.update({reported.id: is_wanted for reported in findings})
     return not all(answers[reported.id] for reported in choices)
+
+
+def _unanswered_choices(
+    session: ChangeSession, report: Report, whole_plan: WholePlan, answers: dict[str, bool]
+) -> list[ReportedFinding]:
+    """Return the findings that a plan repairs, now or in a later round, and that still need the operator's decision.
+
+    The decision has been made if an option chooses the repair, or if ``answers`` has the ID of the finding.
+    """
+    unanswered_ids = whole_plan.repaired.union(reported.id for reported in whole_plan.foreseen) - answers.keys()
+    planned = [reported for reported in report.findings if reported.id in unanswered_ids]
+    return [reported for reported in planned if is_choice(reported) and not session.options.chooses(reported)]
 
 
 def _explanation(findings: Sequence[ReportedFinding]) -> Iterator[str]:

@@ -32,7 +32,6 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
     too. ``shells`` read the files, by node name.
     """
     dry_run = Rehearsal(cluster, shells)
-    key = whole_plan.key
     has_lost_key = False
     steps = []
     refusals: list[DeclinedStep] = []
@@ -48,14 +47,22 @@ async def with_differences(whole_plan: WholePlan, cluster: Cluster, shells: Mapp
             steps.append(replace(planned, difference=difference))
         except (RepairRefused, DoctorError) as error:
             refusals.append(decline_step(planned, str(error)))
-            was_to_load_key = key is not None and not key.is_extra and key.node in planned.step.stops
-            if was_to_load_key:
+            if _loads_system_key(planned, whole_plan):
                 has_lost_key = True
     if has_lost_key:
         steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
         whole_plan = replace(whole_plan, key=None, waiting=frozenset(), deferred=())
     plan = replace(whole_plan.plan, steps=tuple(steps), declined=(*whole_plan.plan.declined, *refusals))
     return replace(whole_plan, plan=plan)
+
+
+def _loads_system_key(planned: PlannedStep, whole_plan: WholePlan) -> bool:
+    """Tell whether the plan relies on this step's start of a node to load a new signing key of the system account.
+
+    It does not if it has an extra restart just for that key.
+    """
+    key = whole_plan.key
+    return key is not None and not key.is_extra and key.node in planned.step.stops
 
 
 async def _difference(planned: PlannedStep, shells: Mapping[str, NodeShell]) -> tuple[str, ...]:

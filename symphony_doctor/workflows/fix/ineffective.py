@@ -42,23 +42,36 @@ def _remedies_tried_in_vain(before: ReportedFinding, after: ReportedFinding, rou
 
     That is either a restart of the same nodes, or an action whose steps have all run without repairing the finding.
     """
-    restarts = restarts_for(after)
-    has_restarted_in_vain = restarts and restarts == restarts_for(before) and round_.restarted.issuperset(restarts)
-    if has_restarted_in_vain:
+    if _has_restarted_in_vain(before, after, round_):
         if restart_remedy := first_remedy(after):
             yield restart_remedy
         return
-    outcomes = [outcome for outcome in round_.outcomes if outcome.planned.finding == after.id]
-    # a step that was refused, or that failed halfway, has not shown that its remedy is useless
-    if {outcome.verdict for outcome in outcomes} != {Verdict.NOT_FIXED}:
+    applied_actions = _actions_without_effect(after, round_)
+    if not applied_actions:
         return
-    applied_actions = {outcome.planned.step.action for outcome in outcomes}
     proposed_before = [_identity(remedy) for remedy in proposals(before)]
     for remedy in proposals(after):
         was_applied = (remedy.action or PROCEDURE) in applied_actions and _identity(remedy) in proposed_before
         # a remedy without steps could not be repeated by hand
         if was_applied and remedy.procedure:
             yield remedy
+
+
+def _has_restarted_in_vain(before: ReportedFinding, after: ReportedFinding, round_: Round) -> bool:
+    """Tell whether a round has made the restarts that a finding recommended, and it recommends the same ones again."""
+    restarts = restarts_for(after)
+    return bool(restarts) and restarts == restarts_for(before) and round_.restarted.issuperset(restarts)
+
+
+def _actions_without_effect(reported: ReportedFinding, round_: Round) -> set[str]:
+    """Return the actions of a round's steps for a finding, if all these steps ran to their end without repairing it.
+
+    Otherwise return none: a step that was refused, or that failed halfway, has not shown that its remedy is useless.
+    """
+    outcomes = [outcome for outcome in round_.outcomes if outcome.planned.finding == reported.id]
+    if {outcome.verdict for outcome in outcomes} != {Verdict.NOT_FIXED}:
+        return set()
+    return {outcome.planned.step.action for outcome in outcomes}
 
 
 def _identity(remedy: Remedy) -> tuple[object, ...]:

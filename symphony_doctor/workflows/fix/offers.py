@@ -75,10 +75,7 @@ def with_fix_commands(
         whole_plan = _try_plan(planner, report, sample)
         if whole_plan is None:
             continue  # the planner has failed
-        repaired_ids = whole_plan.repaired
-        needs_no_new_permit = whole_plan.permits <= permits_of(given)
-        if needs_no_new_permit:
-            repaired_ids = repaired_ids.difference(attempted)
+        repaired_ids = _worth_offering(whole_plan, given, attempted)
         if any(reported.id in repaired_ids and _is_default_repair(reported) for reported in sample):
             default_plans.append(whole_plan)
         flags = (*Permit.options(whole_plan.permits), *_credential_options([whole_plan], request))
@@ -90,12 +87,27 @@ def with_fix_commands(
     if not default_plans or request.verification is not None:
         return report
     permits = _permits_for_all(report, default_plans, planner)
-    had_selection = any(argument.startswith(("--select", "--ignore")) for argument in given.typed)
-    has_just_run = attempted and permits <= permits_of(given) and not had_selection
-    if has_just_run:
+    if attempted and _has_just_run(permits, given):
         return report
     flags = (*Permit.options(permits), *_credential_options(default_plans, request))
     return replace(report, repair_arguments=("symphony-doctor", "fix", *flags, *common_options))
+
+
+def _worth_offering(whole_plan: WholePlan, given: RepairOptions, attempted: Collection[str]) -> frozenset[str]:
+    """Return the IDs of the findings that a plan repairs, except those for which it would repeat a failed attempt.
+
+    A repair with the ``given`` options has just dealt with the ``attempted`` findings. Another attempt differs only if
+    the plan uses a permit that those options lacked.
+    """
+    if whole_plan.permits <= permits_of(given):
+        return whole_plan.repaired.difference(attempted)
+    return whole_plan.repaired
+
+
+def _has_just_run(permits: frozenset[Permit], given: RepairOptions) -> bool:
+    """Tell whether the last repair, with the ``given`` options, was a `fix` of all findings with these permits."""
+    had_selection = any(argument.startswith(("--select", "--ignore")) for argument in given.typed)
+    return permits <= permits_of(given) and not had_selection
 
 
 def _is_default_repair(reported: ReportedFinding) -> bool:
@@ -113,9 +125,8 @@ def _selections(
 
     Selections whose findings share a restart are merged into one.
     """
-    built_in_codes = {result.code for result in report.results if result.origin == BUILT_IN_ORIGIN}
     finding_counts = Counter(reported.code for reported in report.findings)
-    roots = [reported for reported in report.roots if reported.code in built_in_codes and reported.finding.remedies]
+    roots = _built_in_roots_with_remedies(report)
     findings_by_selection: dict[str, Sequence[ReportedFinding]] = {}
     roots_by_code = by_key((reported.code, reported) for reported in roots if reported.id not in omitted_ids)
     for code, findings in roots_by_code.items():
@@ -124,12 +135,28 @@ def _selections(
             yield choice.id, [choice]
 
         ordinary = [reported for reported in findings if not is_choice(reported)]
-        is_only_finding = len(ordinary) == 1 and finding_counts[code] == 1
-        if is_only_finding or len(ordinary) >= _MIN_GROUP_SIZE:
-            findings_by_selection[code] = ordinary
-        else:
-            findings_by_selection.update({reported.id: [reported] for reported in ordinary})
+        findings_by_selection.update(_select_by_code_or_id(code, ordinary, finding_counts[code]))
     yield from _merge_shared_restarts(findings_by_selection)
+
+
+def _built_in_roots_with_remedies(report: Report) -> list[ReportedFinding]:
+    """Return the root findings that have a remedy, except those of plugins."""
+    built_in_codes = {result.code for result in report.results if result.origin == BUILT_IN_ORIGIN}
+    return [reported for reported in report.roots if reported.code in built_in_codes and reported.finding.remedies]
+
+
+def _select_by_code_or_id(
+    code: str, findings: Sequence[ReportedFinding], total_count: int
+) -> dict[str, Sequence[ReportedFinding]]:
+    """Return some findings of one check by the value of ``--select`` that selects them.
+
+    That is the check's code if they are many, or if they are its only finding. ``total_count`` is the number of all
+    findings of the check. Otherwise each finding is selected by its ID.
+    """
+    is_only_finding = len(findings) == 1 and total_count == 1
+    if is_only_finding or len(findings) >= _MIN_GROUP_SIZE:
+        return {code: findings}
+    return {reported.id: [reported] for reported in findings}
 
 
 def _merge_shared_restarts(
@@ -285,14 +312,22 @@ def _permits_for_all(report: Report, plans: Sequence[WholePlan], planner: Planne
     has_blocked_repair = any(_is_default_repair(reported) for reported in unrepaired)
     # the gate can refuse a restart for a moment, such as during an election
     has_blocked_restart = any(restart.obstacle for restart in restarts)
-    has_node_down = any(node.is_down for node in planner.cluster.nodes)
-    # a finding that counts as the symptom of a repaired one can have a second cause, which shows after the restart
-    hides_faults = Permit.RESTART in permits and any(reported.cause in repaired_ids for reported in report.findings)
-    # many checks skip a node until its configuration can be read
-    may_reveal_more = has_node_down or hides_faults or report.has_unread_config or Permit.SYSTEM_KEY in permits
+    may_reveal_more = _may_reveal_more_faults(report, planner.cluster, repaired_ids, permits)
     if has_blocked_repair or has_blocked_restart or may_reveal_more:
         permits.update(planner.later_permits)
     return frozenset(permits)
+
+
+def _may_reveal_more_faults(
+    report: Report, cluster: Cluster, repaired_ids: Collection[str], permits: Collection[Permit]
+) -> bool:
+    """Tell whether a diagnosis after the repair of these findings, with these permits, can find new faults."""
+    has_node_down = any(node.is_down for node in cluster.nodes)
+    # many checks are skipped while a node is down, its configuration is unreadable, or the system account is missing
+    if has_node_down or report.has_unread_config or Permit.SYSTEM_KEY in permits:
+        return True
+    # a finding that counts as the symptom of a repaired one can have a second cause, which shows after the restart
+    return Permit.RESTART in permits and any(reported.cause in repaired_ids for reported in report.findings)
 
 
 def _verify_options(cluster: Cluster, request: Request) -> Iterator[str]:

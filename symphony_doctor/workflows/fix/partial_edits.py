@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from symphony_doctor.model.action import Action
 from symphony_doctor.model.finding import Severity
 from symphony_doctor.model.plan import DeclinedStep, Outcome, Plan, PlannedStep, Verdict
-from symphony_doctor.model.report import Report
+from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import Edit
 from symphony_doctor.repairs.plan import decline_step, first_remedy
 
@@ -33,10 +33,7 @@ def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Pl
     A rebuild restores a node from its peers. So only the first one stays: further rebuilds and edits of that node
     are dropped, with the steps for their symptoms. The next diagnosis shows whether an edit is still needed.
     """
-    rebuild_by_node: dict[str, PlannedStep] = {}
-    for planned in plan.steps:
-        if planned.step.rebuilds:
-            rebuild_by_node.setdefault(planned.step.rebuilds, planned)
+    rebuild_by_node = _first_rebuild_by_node(plan)
     if not rebuild_by_node:
         return plan, frozenset()
 
@@ -54,6 +51,14 @@ def with_one_rebuild_each(plan: Plan, actions: Mapping[str, Action]) -> tuple[Pl
     return replace(plan, steps=tuple(steps)), frozenset(covered_ids)
 
 
+def _first_rebuild_by_node(plan: Plan) -> dict[str, PlannedStep]:
+    rebuild_by_node: dict[str, PlannedStep] = {}
+    for planned in plan.steps:
+        if planned.step.rebuilds:
+            rebuild_by_node.setdefault(planned.step.rebuilds, planned)
+    return rebuild_by_node
+
+
 def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Action]) -> Plan:
     """Refuse all configuration edits of a node if one of its errors needs an edit that is refused or manual.
 
@@ -62,15 +67,22 @@ def without_partial_edits(plan: Plan, report: Report, actions: Mapping[str, Acti
     refused_ids = {declined.finding for declined in plan.declined if _edits_configuration(declined.action, actions)}
     reason_by_node: dict[str, str] = {}
     for reported in report.roots:
-        remedy = first_remedy(reported)
-        if remedy is None or reported.severity < Severity.ERROR:
-            continue
-        for step in remedy.procedure:
-            if not isinstance(step, Edit) or not step.node:
-                continue
-            if reported.id in refused_ids or _is_manual(step):
-                reason_by_node[step.node] = f"it works only together with the repair of {reported.code}"
+        for node in _nodes_with_blocked_edit(reported, is_refused=reported.id in refused_ids):
+            reason_by_node[node] = f"it works only together with the repair of {reported.code}"
     return without_edits(plan, reason_by_node, actions)
+
+
+def _nodes_with_blocked_edit(reported: ReportedFinding, *, is_refused: bool) -> list[str]:
+    """Return the nodes on which an error needs a configuration edit that the doctor will not make.
+
+    That is every edit of its first remedy if the repair ``is_refused``, and otherwise those that a person must make.
+    A finding that is less severe than an error blocks no node.
+    """
+    remedy = first_remedy(reported)
+    if remedy is None or reported.severity < Severity.ERROR:
+        return []
+    edits = [step for step in remedy.procedure if isinstance(step, Edit)]
+    return [edit.node for edit in edits if edit.node and (is_refused or _is_manual(edit))]
 
 
 def _is_manual(edit: Edit) -> bool:

@@ -25,6 +25,7 @@ from symphony_doctor.model.keys import has_system_key, system_account
 from symphony_doctor.model.plan import DeclinedStep, Permit, Plan, PlannedRestart, PlannedStep
 from symphony_doctor.model.report import Report, ReportedFinding
 from symphony_doctor.model.steps import ChangeOwner
+from symphony_doctor.operations.shell import NodeShell
 from symphony_doctor.repairs.actions.procedure import steps_in
 from symphony_doctor.repairs.plan import decline, first_remedy, make_plan, proposals
 from symphony_doctor.safety.blind_restart import uncompared_replicas
@@ -208,26 +209,14 @@ class Planner:
         comes_with_planned_start = isinstance(key, KeyPlan) and not key.is_extra
         if node_repairs and not comes_with_planned_start:
             # no other node may restart for the key before these are repaired; the next round plans it again
-            used_permits = full_plan.permits | {Permit.SYSTEM_KEY}
-            later_ids = full_plan.repaired - full_plan.covered - {planned.finding for planned in node_repairs}
-            return WholePlan(
-                Plan(name, node_repairs, ()),
-                permits=used_permits,
-                covered=full_plan.repaired,
-                foreseen=tuple(reported for reported in report.roots if reported.id in later_ids),
-                foresees_key=True,
-            )
+            return _only_node_repairs(name, report, full_plan, node_repairs)
         if isinstance(key, KeyPlan):
             key_permits = {Permit.SYSTEM_KEY, Permit.ALLOW_PAUSE} if key.pauses else {Permit.SYSTEM_KEY}
             return replace(full_plan, key=key, permits=full_plan.permits | key_permits)
 
         # the key is refused, so only the repairs that work without it remain
         reduced_plan = self._plan_repairs(name, report, permits_without_key, roots, tried)
-        blocked_ids = full_plan.repaired - reduced_plan.repaired
-        blocked = [reported for reported in report.roots if reported.id in blocked_ids]
-        # take the refusals of the full plan, whose reasons hold even with the key; then add those for the missing key
-        reduced_plan = reduced_plan.with_declined(full_plan.plan.declined)
-        return decline_findings(reduced_plan, blocked, key.reason, key.causes)
+        return _with_key_refusal(reduced_plan, full_plan, report, key)
 
     @property
     def later_permits(self) -> frozenset[Permit]:
@@ -254,29 +243,28 @@ class Planner:
         Prefer the first node that the plan starts anyway, by a step that does not itself wait for the key, or by a
         restart that is certain.
         """
-        starting: list[str] = []
-        for planned in whole_plan.plan.steps:
-            if planned.id not in whole_plan.waiting and not _only_changes_owner(planned):
-                starting.extend(planned.step.stops)
-        starting.extend(restart.node for restart in whole_plan.restarts if restart.is_possible and not restart.is_later)
-
-        # Deferred findings can be judged only with the system account. A restart of their nodes may be unsafe, so these
-        # are used only if no other node can be controlled.
-        faulty_nodes: set[str] = set()
-        for reported in whole_plan.deferred:
-            faulty_nodes.update(reported.finding.nodes)
-        # the exception is a node that may lack messages: the restart of another node could make it a leader
-        faulty_nodes -= {node.name for node in self.cluster.nodes if uncompared_replicas(self.cluster, node)}
-        shells = {name: shell for name, shell in self._shells.items() if name not in faulty_nodes}
-        if not shells:
-            shells = self._shells
-
+        starting = _nodes_started_anyway(whole_plan)
+        shells = self._shells_for_key_restart(whole_plan.deferred)
         candidates = [name for name in starting if name in shells]
         # ``None`` forbids a restart that pauses the cluster; to plan one, ``plan_key`` must know the lost nodes
         lost = None
         if Permit.ALLOW_PAUSE in permits:
             lost = (*self._options.lost, *(pod.node for pod in dropped_pods(self.cluster)))
         return plan_key(self.cluster, self._access, shells, candidates, lost)
+
+    def _shells_for_key_restart(self, deferred: Iterable[ReportedFinding]) -> Mapping[str, NodeShell]:
+        """Return the shells of the nodes that may restart to load a signing key of the system account, by name.
+
+        The ``deferred`` findings can be judged only with that account, so a restart of their nodes may be unsafe. These
+        nodes are avoided, unless no other node can be controlled. But a node that may lack messages is not avoided: if
+        another node restarted instead, the incomplete replica could become the leader.
+        """
+        avoided: set[str] = set()
+        for reported in deferred:
+            avoided.update(reported.finding.nodes)
+        avoided -= {node.name for node in self.cluster.nodes if uncompared_replicas(self.cluster, node)}
+        shells = {name: shell for name, shell in self._shells.items() if name not in avoided}
+        return shells or self._shells
 
     def _plan_repairs(
         self,
@@ -306,8 +294,7 @@ class Planner:
 
         # covered findings need no step, because their node is rebuilt
         plan, covered_ids = self._plan_steps(name, _without_findings(report, deferred_ids), access, tried)
-        accounts = {planned.step.access.account for planned in plan.steps if planned.step.access is not None}
-        keyless_accounts = {account for account in accounts if not access.has_key(account, self.cluster)}
+        keyless_accounts = self._accounts_without_key(plan, access)
         waiting = self._steps_waiting_for_key(plan, keyless_accounts) if gets_key else frozenset()
 
         restarts: tuple[PlannedRestart, ...] = ()
@@ -321,10 +308,8 @@ class Planner:
                 restarts = self._plan_restarts(plan.steps, waiting, open_roots, permits, tried)
 
         if not self._options.lost:
-            # omit the refusal of an action if a restart repairs its finding; with --lost, the user sees all refusals
-            restarted_ids = _repaired_by_restarts(restarts)
-            declined = tuple(refusal for refusal in plan.declined if refusal.finding not in restarted_ids)
-            plan = replace(plan, declined=declined)
+            # with --lost, the user sees all refusals
+            plan = _without_needless_refusals(plan, restarts)
         needed_permits = self._needed_permits(plan, restarts, deferred, keyless_accounts)
         return WholePlan(
             plan=plan,
@@ -334,6 +319,11 @@ class Planner:
             permits=permits & needed_permits,
             covered=covered_ids,
         )
+
+    def _accounts_without_key(self, plan: Plan, access: RepairAccess) -> set[str]:
+        """Return the accounts that the steps of a plan log in to, and for which ``access`` has no key."""
+        accounts = {planned.step.access.account for planned in plan.steps if planned.step.access is not None}
+        return {account for account in accounts if not access.has_key(account, self.cluster)}
 
     def _plan_steps(
         self, name: str, report: Report, access: RepairAccess, tried: Collection[tuple[str, str]]
@@ -426,14 +416,7 @@ class Planner:
         # true once a step or an earlier restart stops or starts a node, which outdates the present snapshot
         follows_other_node = any(planned.step.stops and not planned.step.waits for planned in steps)
         for name in self._in_restart_order(names, operation_by_node, renamed_nodes(steps)):
-            # the kinds of refusals of the safety gate that do not count against this restart
-            waived: set[Ground] = set()
-            if name in edited_nodes:
-                # these refusals concern the files that the steps replace
-                waived.update({*COMING_BACK, Ground.NEXT_START, Ground.EDIT})
-            if follows_other_node:
-                # the gate decides again right before each stop, when the earlier nodes are back
-                waived.update({Ground.QUORUM, Ground.REPLICAS})
+            waived = _waived_grounds(has_new_files=name in edited_nodes, follows_other_node=follows_other_node)
             operation = effective_operation(self.cluster, name, operation_by_node.get(name, Operation.RESTART))
             restart = self.restart(name, operation, permits, waived)
             if restart.is_possible:
@@ -525,6 +508,65 @@ class Planner:
             losses_unless_resumed=losses_unless_resumed,
             consequences=rollout_after_start(self._gate.cluster, name),
         )
+
+
+def _only_node_repairs(
+    name: str, report: Report, full_plan: WholePlan, node_repairs: tuple[PlannedStep, ...]
+) -> WholePlan:
+    """Return a plan with the id ``name`` that has only the ``node_repairs`` of a full plan.
+
+    The other repairs, and the signing key of the system account, are listed as foreseen: a later round plans them.
+    """
+    later_ids = full_plan.repaired - full_plan.covered - {planned.finding for planned in node_repairs}
+    return WholePlan(
+        Plan(name, node_repairs, ()),
+        permits=full_plan.permits | {Permit.SYSTEM_KEY},
+        covered=full_plan.repaired,
+        foreseen=tuple(reported for reported in report.roots if reported.id in later_ids),
+        foresees_key=True,
+    )
+
+
+def _with_key_refusal(reduced_plan: WholePlan, full_plan: WholePlan, report: Report, refusal: Refusal) -> WholePlan:
+    """Return a plan without the system account, listing the repairs that the ``refusal`` of its signing key blocks.
+
+    Those are the repairs that only the ``full_plan`` has, which assumes the key. The refusals of the full plan replace
+    those of the reduced one, because their reasons hold even with the key.
+    """
+    blocked_ids = full_plan.repaired - reduced_plan.repaired
+    blocked = [reported for reported in report.roots if reported.id in blocked_ids]
+    reduced_plan = reduced_plan.with_declined(full_plan.plan.declined)
+    return decline_findings(reduced_plan, blocked, refusal.reason, refusal.causes)
+
+
+def _nodes_started_anyway(whole_plan: WholePlan) -> list[str]:
+    """Return the nodes that a plan certainly starts or restarts before it needs the system account, in that order."""
+    starting: list[str] = []
+    for planned in whole_plan.plan.steps:
+        if planned.id not in whole_plan.waiting and not _only_changes_owner(planned):
+            starting.extend(planned.step.stops)
+    starting.extend(restart.node for restart in whole_plan.restarts if restart.is_possible and not restart.is_later)
+    return starting
+
+
+def _without_needless_refusals(plan: Plan, restarts: tuple[PlannedRestart, ...]) -> Plan:
+    """Return a plan that omits the refusal of an action if one of the restarts repairs its finding anyway."""
+    restarted_ids = _repaired_by_restarts(restarts)
+    return replace(plan, declined=tuple(refusal for refusal in plan.declined if refusal.finding not in restarted_ids))
+
+
+def _waived_grounds(*, has_new_files: bool, follows_other_node: bool) -> set[Ground]:
+    """Return the kinds of refusals of the safety gate that do not count when the restart of a node is planned.
+
+    If earlier steps give the node new files, refusals about its present files are obsolete. If another node stops or
+    starts first, the present quorum and replicas prove nothing: the gate judges them again right before the stop.
+    """
+    waived: set[Ground] = set()
+    if has_new_files:
+        waived.update({*COMING_BACK, Ground.NEXT_START, Ground.EDIT})
+    if follows_other_node:
+        waived.update({Ground.QUORUM, Ground.REPLICAS})
+    return waived
 
 
 def _restarts_for_findings(

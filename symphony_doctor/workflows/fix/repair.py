@@ -253,11 +253,22 @@ class Repair:
                 session.dialogue.tell("\n".join((str(failure.cause), *failure.way_back.lines)))
             finally:
                 progress.note_round(report, repairs.outcomes, restarts.restarted)
+        return self._may_repair_more(whole_plan, repairs, restarts, is_key_only=is_key_only)
+
+    def _may_repair_more(
+        self, whole_plan: WholePlan, repairs: Repairs, restarts: Restarts, *, is_key_only: bool
+    ) -> bool:
+        """Tell whether another round should follow the one that has just executed these repairs and restarts.
+
+        None follows if the data of a stream differs after its repair. One always follows a round that has only added
+        the signing key of the system account (``is_key_only``). Otherwise the cluster must have changed, and the doctor
+        must be allowed to restart nodes or be able to ask.
+        """
         if any(outcome.differences for outcome in repairs.outcomes):
-            return False  # the data of a stream differs after its repair
-        may_continue = progress.may_restart or session.dialogue.can_ask
+            return False
+        may_continue = self.progress.may_restart or self._session.dialogue.can_ask
         has_changed = bool(repairs.outcomes or restarts.restarted)
-        # a liveness probe can restart a node first, so that the steps behind its restart no longer have to wait
+        # a liveness probe can restart a node before the doctor does, which also unblocks the repairs that waited for it
         is_unblocked = bool(whole_plan.foreseen) and restarts.have_become_needless(whole_plan.restarts)
         return is_key_only or (may_continue and (has_changed or is_unblocked))
 

@@ -58,9 +58,7 @@ async def report_result(
     report = await _with_next_commands(report, session, progress, actions)
     has_failed = was_aborted or _has_failed(progress, report)
     if shown and not progress.has_changed:
-        needs_options = not session.dialogue.can_ask and repair_step(report) is not None
-        if not progress.had_work and not needs_options:
-            # only a person can repair what is left, and `fix` may be the first command that has read all nodes
+        if _needs_full_report(session, progress, report):
             return Repaired(report, shown=report, has_failed=has_failed)
         # the plan has shown the findings, so the next command is enough
         if report.timeouts:
@@ -81,6 +79,16 @@ async def report_result(
     if progress.outcomes or progress.may_restart:
         session.dialogue.tell(left_text(shown_report, is_shown=bool(shown), width=session.dialogue.width))
     return Repaired(report, shown=shown_report, has_failed=has_failed)
+
+
+def _needs_full_report(session: ChangeSession, progress: Progress, report: Report) -> bool:
+    """Tell whether a `fix` that has changed nothing should end with the whole report, not only the next command.
+
+    It should if it had nothing to do, and does not just lack options. Then only a person can repair what is left, and
+    needs the findings: `fix` may be the first command that has read all nodes.
+    """
+    needs_options = not session.dialogue.can_ask and repair_step(report) is not None
+    return not progress.had_work and not needs_options
 
 
 async def _settled_report(session: ChangeSession, progress: Progress, checks: Sequence[Check]) -> Report:

@@ -43,7 +43,7 @@ def plan_selected(
     report, open_choices = _select_findings(session, report, progress)
 
     # the session's report has all checks, so it also knows the causes that are not selected
-    cause_by_id = {reported.id: reported.cause for reported in session.report.findings if reported.cause is not None}
+    cause_by_id = _cause_by_symptom(session.report)
     root_causes = [reported for reported in report.roots if reported.id not in cause_by_id]
     whole_plan = planner.plan(name, report, permits, restarting=root_causes, tried=progress.tried)
     repaired_ids = whole_plan.repaired
@@ -62,11 +62,22 @@ def plan_selected(
             trial_plan = planner.plan(name, report_of_check, all_permits, restarting=restarting, tried=progress.tried)
             whole_plan = _decline_for_permits(whole_plan, findings, trial_plan, permits)
     whole_plan = _decline_symptom_restarts(whole_plan, unrepaired, cause_by_id)
-    # the plan does not repeat a choice that the user has just declined
-    unanswered = [choice for choice in open_choices if choice.id not in progress.decisions]
-    open_problems = [choice for choice in unanswered if choice.severity > Severity.INFO and choice.cause is None]
-    whole_plan = decline_findings(whole_plan, open_problems, options.why_not_chosen)
+    whole_plan = decline_findings(whole_plan, _choices_to_list(open_choices, progress), options.why_not_chosen)
     return whole_plan.with_declined([*whole_plan.plan.declined, *changed_since_saved])
+
+
+def _cause_by_symptom(report: Report) -> dict[str, str]:
+    """Return the ID of the cause of each finding that has one, by the ID of that finding."""
+    return {reported.id: reported.cause for reported in report.findings if reported.cause is not None}
+
+
+def _choices_to_list(open_choices: list[ReportedFinding], progress: Progress) -> list[ReportedFinding]:
+    """Return the findings that a plan lists as needing a decision: root findings that are warnings or errors.
+
+    A choice that the user has just answered is not listed again.
+    """
+    unanswered = [choice for choice in open_choices if choice.id not in progress.decisions]
+    return [choice for choice in unanswered if choice.severity > Severity.INFO and choice.cause is None]
 
 
 def _with_foreseen(whole_plan: WholePlan, report: Report) -> WholePlan:
@@ -75,18 +86,25 @@ def _with_foreseen(whole_plan: WholePlan, report: Report) -> WholePlan:
     A later round can make these repairs, so they are no longer listed as refused.
     """
     repaired_ids = whole_plan.repaired
-    # pairs of a check code and a node, as in the causes of a refusal
-    removed_causes: set[tuple[str, str]] = set()
-    for reported in report.findings:
-        if reported.id in repaired_ids:
-            # an empty name stands for any node
-            removed_causes.update((reported.code, name) for name in ("", *reported.finding.nodes))
+    removed_causes = _as_refusal_causes(report, repaired_ids)
     refusals = whole_plan.plan.declined
     unblocked_ids = {refusal.finding for refusal in refusals if not removed_causes.isdisjoint(refusal.causes)}
     foreseen_ids = unblocked_ids - repaired_ids
     foreseen = [reported for reported in report.roots if reported.id in foreseen_ids]
     whole_plan = replace(whole_plan, foreseen=(*whole_plan.foreseen, *foreseen))
     return whole_plan.with_declined(refusal for refusal in refusals if refusal.finding not in foreseen_ids)
+
+
+def _as_refusal_causes(report: Report, finding_ids: frozenset[str]) -> set[tuple[str, str]]:
+    """Return some findings of a report in the form in which a refusal names its causes: a check code and a node.
+
+    Each finding also appears with an empty node name, which stands for any node.
+    """
+    causes: set[tuple[str, str]] = set()
+    for reported in report.findings:
+        if reported.id in finding_ids:
+            causes.update((reported.code, name) for name in ("", *reported.finding.nodes))
+    return causes
 
 
 def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, progress: Progress) -> bool:
@@ -101,13 +119,21 @@ def _is_unrelated_warning(session: ChangeSession, reported: ReportedFinding, pro
     is_symptom = reported.cause is not None
     if reported.id in progress.confirmed_ids or is_symptom or session.options.chooses(reported):
         return False
+    return not _may_follow_from_repair(reported, progress)
+
+
+def _may_follow_from_repair(reported: ReportedFinding, progress: Progress) -> bool:
+    """Tell whether a finding may be a consequence of what the repair has done so far.
+
+    It may if it is on a node whose files were changed. It also may if it is new since the first diagnosis, and is
+    either on a node that was started or on no particular node.
+    """
+    nodes = reported.finding.nodes
     applied_steps = (outcome.planned for outcome in progress.outcomes if outcome.verdict.is_made)
-    is_on_edited_node = not edited_nodes(applied_steps).isdisjoint(reported.finding.nodes)
-    if is_on_edited_node:
-        return False
+    if not edited_nodes(applied_steps).isdisjoint(nodes):
+        return True
     is_new = reported.id not in progress.first_ids
-    is_on_other_nodes = bool(reported.finding.nodes) and progress.started_nodes.isdisjoint(reported.finding.nodes)
-    return not is_new or is_on_other_nodes
+    return is_new and (not nodes or not progress.started_nodes.isdisjoint(nodes))
 
 
 def _is_short_after_start(reported: ReportedFinding, progress: Progress) -> bool:
@@ -160,14 +186,21 @@ def _is_open_choice(session: ChangeSession, reported: ReportedFinding, progress:
     )
     if needs_no_decision:
         return False
-    may_ask = session.dialogue.can_ask and reported.severity > Severity.INFO
-    if not may_ask:
-        return True
+    return not (session.dialogue.can_ask and _is_worth_asking(reported, progress, has_errors=has_errors))
+
+
+def _is_worth_asking(reported: ReportedFinding, progress: Progress, *, has_errors: bool) -> bool:
+    """Tell whether a person at a terminal should be asked whether to repair a finding.
+
+    Nobody is asked about an info. Nor is a new question asked about a warning while the report ``has_errors``, or
+    after a change. And a yes or no cannot settle a repair that must choose between the values of different nodes.
+    """
+    if reported.severity <= Severity.INFO:
+        return False
     is_undecided_warning = reported.severity < Severity.ERROR and reported.id not in progress.decisions
     if is_undecided_warning and (has_errors or progress.has_changed):
-        return True
-    # a yes does not choose between the values of different nodes
-    return any(remedy.values_of for remedy in reported.finding.remedies)
+        return False
+    return not any(remedy.values_of for remedy in reported.finding.remedies)
 
 
 def _decline_for_permits(

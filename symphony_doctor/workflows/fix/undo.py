@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, groupby
 from pathlib import Path
 from typing import NamedTuple
@@ -73,12 +73,8 @@ async def undo(
         except (RepairRefused, RepairFailed, RepairUncertain) as error:
             step_ids = [past.last.step for past in group]
             results = [Undone(step_id, f"{step_id} was not undone: {error}", has_failed=True) for step_id in step_ids]
-        for result in results:
-            if result.has_failed:
-                failures.append(result.message)
-            else:
-                prefix = f"{result.step}: " if len(steps) > 1 else ""
-                dialogue.tell(f"{prefix}{result.message}")
+        _print_successes(session, results, names_steps=len(steps) > 1)
+        failures += [result.message for result in results if result.has_failed]
 
         # a change of files or nodes is alone in its group, and the earlier steps can depend on its undo
         must_skip_earlier_steps = remaining_groups and _blocks_earlier_steps(group[0]) and results[0].has_failed
@@ -90,6 +86,14 @@ async def undo(
             break
     if failures:
         raise NotDoneError("\n".join(failures))
+
+
+def _print_successes(session: ChangeSession, results: Iterable[Undone], *, names_steps: bool) -> None:
+    """Print the message of each undo that succeeded. With ``names_steps``, each begins with the ID of its step."""
+    for result in results:
+        if not result.has_failed:
+            prefix = f"{result.step}: " if names_steps else ""
+            session.dialogue.tell(f"{prefix}{result.message}")
 
 
 def _select_steps(session: ChangeSession, wanted: str | None, actions: Mapping[str, Action]) -> list[PastStep]:
