@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection
-from itertools import pairwise
+from itertools import chain, pairwise
 
 from msgspec.structs import replace
 
@@ -39,13 +39,8 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     """
     if request.bundles:
         return report
-    gaps: list[Gap] = []
-    for result in report.applicable:
-        gaps.extend(result.gaps)
-    down = {node.name for node in cluster.nodes if node.is_down}
-    gap_reasons: set[Reason | None] = set()
-    if request.network:
-        gap_reasons = {gap.missing.reason for gap in gaps if gap.node not in down}
+    gaps = list(chain.from_iterable(result.gaps for result in report.applicable))
+    gap_reasons = _reasons_on_live_nodes(gaps, cluster) if request.network else set[Reason | None]()
     lacks_credentials = Reason.NO_CREDENTIALS in gap_reasons
 
     read_command: tuple[str, ...] = ()
@@ -55,24 +50,46 @@ def with_next_command(report: Report, cluster: Cluster, request: Request) -> Rep
     key_command: tuple[str, ...] = ()
     if lacks_credentials or _are_pods_without_system_login(cluster, request):
         key_command = _command_to_add_key(report, cluster, request)
-    command = read_command
-    if not command and _needs_longer_timeout(gaps, cluster, request):
-        # not a step before a repair: `fix` itself reads again with more time
-        command = (*_same_command(request), "--timeout", f"{_LONGER_TIMEOUT_SECONDS}s")
-    if not command:
-        command = _command_to_log_in(report, gap_reasons, cluster, request)
-    if not command and lacks_credentials:
-        command = key_command
+    command = (
+        read_command
+        or _command_with_longer_timeout(gaps, cluster, request)
+        or _command_to_log_in(report, gap_reasons, cluster, request)
+        or (key_command if lacks_credentials else ())
+    )
     report = replace(report, next_command=command, next_reads_nodes=bool(read_command))
     if request.verification is not None or not request.network:
         return report
 
-    has_unread_node = any("files" not in node.sources and node.name not in down for node in report.nodes)
-    # a node that is down and not set up does not know its peers
-    are_peers_unknown = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
-    lacks_access = lacks_credentials or has_unread_node or are_peers_unknown
+    lacks_access = lacks_credentials or _lacks_node_files(report, cluster)
     reading_repair = _as_repair(read_command, request)
     return replace(report, lacks_access=lacks_access, credentials_command=key_command, reading_repair=reading_repair)
+
+
+def _reasons_on_live_nodes(gaps: Collection[Gap], cluster: Cluster) -> set[Reason | None]:
+    """Return the reasons why checks lacked evidence, except the evidence of nodes that are down."""
+    down = {node.name for node in cluster.nodes if node.is_down}
+    return {gap.missing.reason for gap in gaps if gap.node not in down}
+
+
+def _command_with_longer_timeout(gaps: Collection[Gap], cluster: Cluster, request: Request) -> tuple[str, ...]:
+    """Return this call's command with a longer ``--timeout``; empty if more time would not fill the ``gaps``.
+
+    The user need not run it before a repair, because `fix` itself reads again with more time.
+    """
+    if not _needs_longer_timeout(gaps, cluster, request):
+        return ()
+    return (*_same_command(request), "--timeout", f"{_LONGER_TIMEOUT_SECONDS}s")
+
+
+def _lacks_node_files(report: Report, cluster: Cluster) -> bool:
+    """Tell whether the diagnosis has missed the files of a node that is not down, or may have missed whole nodes.
+
+    It may have missed nodes if all known ones are down and have no nats.config, because then nothing names the peers.
+    """
+    down = {node.name for node in cluster.nodes if node.is_down}
+    has_unread_node = any("files" not in node.sources and node.name not in down for node in report.nodes)
+    are_peers_unknown = all(node.is_down and isinstance(node.nats_config, Missing) for node in cluster.nodes)
+    return has_unread_node or are_peers_unknown
 
 
 def _begins_with_kubernetes_change(report: Report) -> bool:
@@ -124,9 +141,7 @@ def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Req
     has_sudo = "--sudo" in command
 
     if Reason.PERMISSION_DENIED in reasons and os.geteuid() != 0 and not has_sudo:
-        # unlike sudo in front, the option keeps the user's settings, and sudo need not find the program
-        has_local_node = any(node.host is None for node in request.directories)
-        return (*command, "--sudo") if has_local_node else ("sudo", *command)
+        return _with_local_sudo(command, request)
     if request.debug_image is None and any(_has_unread_volumes(node) for node in cluster.nodes):
         return (*command, "--debug-pods")
     has_ssh_node = "--ssh" in command or any(isinstance(node.host, SshHost) for node in request.directories)
@@ -135,6 +150,15 @@ def _command_to_read_nodes(gaps: Collection[Gap], cluster: Cluster, request: Req
     if _needs_ssh(gaps, cluster, request):
         return (*command, *ssh_options(command))
     return ()
+
+
+def _with_local_sudo(command: tuple[str, ...], request: Request) -> tuple[str, ...]:
+    """Return a command that reads this host's files as root: with ``--sudo`` for a local node, else after `sudo`.
+
+    The option is preferred, because it keeps the user's settings, and sudo need not find the program.
+    """
+    has_local_node = any(node.host is None for node in request.directories)
+    return (*command, "--sudo") if has_local_node else ("sudo", *command)
 
 
 def _same_command(request: Request) -> tuple[str, ...]:
@@ -176,16 +200,20 @@ def _has_lost_routes(cluster: Cluster) -> bool:
     if is_remote or not isinstance(node.instance, Seen):
         return False
 
-    config = node.nats_config
-    if isinstance(config, Seen):
-        block = config.value.cluster
-        are_routes_known = config.value.lacking("cluster.routes") is None
-        has_no_routes = are_routes_known and (block is None or not block.routes)
-    else:
-        has_no_routes = is_unusable(config)
+    has_no_routes = _has_no_routes(node)
     # a cluster that was reduced to one node on purpose has no replicated streams left
     has_replicas = any(stream.config.num_replicas > 1 for stream in cluster.streams)
     return has_no_routes and has_replicas
+
+
+def _has_no_routes(node: Node) -> bool:
+    """Tell whether a node is known to have no routes: its nats.config lists none, or is unusable as a whole."""
+    config = node.nats_config
+    if not isinstance(config, Seen):
+        return is_unusable(config)
+    block = config.value.cluster
+    are_routes_known = config.value.lacking("cluster.routes") is None
+    return are_routes_known and (block is None or not block.routes)
 
 
 def _has_unread_volumes(node: Node) -> bool:
@@ -206,11 +234,7 @@ def _command_to_log_in(
     if reasons.isdisjoint({Reason.NO_CREDENTIALS, Reason.CREDENTIALS_REFUSED}):
         return ()
     if has_system_key(cluster, or_operator=True):
-        options = request.options
-        has_logged_in = any("nats" in node.sources for node in report.nodes)
-        if Reason.CREDENTIALS_REFUSED in reasons and not has_logged_in:
-            options = _without_options(options, ("--creds",))
-        options = tuple(option for option in options if option != "--no-seeds")
+        options = _options_that_use_seeds(report, reasons, request)
         return (*_RUN, *options) if options != request.options else ()
 
     # the seeds can be in a symphony.config that was not read, or on one of several nodes with different operators
@@ -218,6 +242,18 @@ def _command_to_log_in(
     if may_have_seeds or Reason.NO_CREDENTIALS not in reasons:
         return ()
     return (*_RUN, *request.options, "--creds", "FILE")
+
+
+def _options_that_use_seeds(report: Report, reasons: set[Reason | None], request: Request) -> tuple[str, ...]:
+    """Return this call's options without those that keep the doctor from logging in with a seed of the nodes.
+
+    That is ``--no-seeds``, and also ``--creds`` if the credentials were refused and no server has accepted a login.
+    """
+    options = request.options
+    has_logged_in = any("nats" in node.sources for node in report.nodes)
+    if Reason.CREDENTIALS_REFUSED in reasons and not has_logged_in:
+        options = _without_options(options, ("--creds",))
+    return tuple(option for option in options if option != "--no-seeds")
 
 
 def _command_to_add_key(report: Report, cluster: Cluster, request: Request) -> tuple[str, ...]:
@@ -294,13 +330,19 @@ def has_other_hosts(cluster: Cluster, request: Request) -> bool:
 
 def _peer_hosts(cluster: Cluster) -> set[str]:
     """Return the hosts of the configured routes; if no nats.config was read, those that servers announce to clients."""
-    hosts: set[str] = set()
     configs = [node.nats_config.value for node in cluster.nodes if isinstance(node.nats_config, Seen)]
-    if configs:
-        for config in configs:
-            if config.cluster:
-                hosts.update(route.host for route in config.cluster.routes)
-        return hosts
+    if not configs:
+        return _announced_hosts(cluster)
+    hosts: set[str] = set()
+    for config in configs:
+        if config.cluster:
+            hosts.update(route.host for route in config.cluster.routes)
+    return hosts
+
+
+def _announced_hosts(cluster: Cluster) -> set[str]:
+    """Return the hosts that the servers announce to clients in their greetings, without ports and IPv6 brackets."""
+    hosts: set[str] = set()
     for node in cluster.nodes:
         if isinstance(node.greeting, Missing):
             continue

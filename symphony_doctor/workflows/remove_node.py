@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from symphony_doctor.changes.access import missing_credentials
+from symphony_doctor.changes.access import RepairAccess, missing_credentials
 from symphony_doctor.changes.dialogue import APPLY
 from symphony_doctor.changes.restarter import RECOVERY_SECONDS
 from symphony_doctor.changes.runner.checklist import Checklist
@@ -184,21 +184,12 @@ class NodeRemoval:
         """Get the system account, unless the removal is known to be impossible. Raises ``NoEvidenceError``."""
         session = self._session
         name = self._name
-        node = find_node(self._cluster, self._name)
-        # with control of a node, the doctor could restart it for the key; avoid that if the removal must fail
+        # the doctor may restart a node that it controls to get the access, which is in vain if the removal must fail
         if session.shells:
             refusal = early_obstacle(self._cluster, name)
             if refusal:
                 raise NoEvidenceError(refusal.reason)
-        # unless the node is up, the plan for the system account's key must assume that it never returns
-        if node is None:
-            lost = [name]
-        elif node.is_up:
-            lost = []
-        else:
-            lost = [node.name]
-        if lost:
-            lost += (pod.node for pod in dropped_pods(self._cluster))
+        lost = self._nodes_gone_for_good()
         next_work = (
             f"Then give the data of {name} to the other nodes, remove {name}, and restart the others one at a time."
         )
@@ -207,6 +198,17 @@ class NodeRemoval:
             await get_system_account(session, next_work, accounts, lost=lost, wanted=ssh_option(session))
         except RepairRefused as error:
             raise NoEvidenceError(f"Cannot see all streams: {error}") from None
+
+    def _nodes_gone_for_good(self) -> list[str]:
+        """Return the nodes that never return, which a plan for access to the system account must not rely on.
+
+        There are none if the node to remove is up. Otherwise they are that node and the scaled-down pods.
+        """
+        node = find_node(self._cluster, self._name)
+        if node is not None and node.is_up:
+            return []
+        leaving_name = self._name if node is None else node.name
+        return [leaving_name, *(pod.node for pod in dropped_pods(self._cluster))]
 
     @property
     def _cluster(self) -> Cluster:
@@ -265,11 +267,19 @@ class NodeRemoval:
         pausing = [] if self._accepted_risks.pauses else self._pausing_streams(removal)
         if pausing:
             yield f"These streams would pause while their node restarts: {first_few(pausing, 3)}."
-        if not inaccessible and not pausing:
-            return
+        if inaccessible or pausing:
+            yield from self._offer_with_permits(removal, access, inaccessible)
 
+    def _offer_with_permits(
+        self, removal: Removal, access: RepairAccess, inaccessible_accounts: list[str]
+    ) -> Iterator[str]:
+        """Yield the command with the options that a removal lacks, unless the removal would fail even with them.
+
+        It would fail if temporary signing keys do not give access to all the accounts, or if a stop is refused.
+        """
+        cluster = self._cluster
         can_log_in_with_keys = partial(replace(access, makes_keys=True).can_log_in, cluster=cluster)
-        keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible)
+        keys_suffice = all(can_log_in_with_keys(account) for account in inaccessible_accounts)
         if keys_suffice and not any(self._stop_refusals(removal)):
             plan_with_keys = plan_removal(cluster, self._name, can_log_in_with_keys, self._state.addresses)
             offered_plan = plan_with_keys if isinstance(plan_with_keys, Removal) else removal

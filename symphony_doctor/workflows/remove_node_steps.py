@@ -58,11 +58,21 @@ def removal_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
         steps.append(StopLeavingNode(state, consent))
     if state.is_pod_wanted:
         return steps  # the chart owns spec.replicas, so the operator scales down, and a further call does the rest
-    steps += [RemovePeer(state), CompleteReplicas(state)]
+    return [*steps, RemovePeer(state), CompleteReplicas(state), *_route_steps(state, consent)]
+
+
+def _route_steps(state: RemovalState, consent: Consent) -> list[ChangeStep]:
+    """Return the steps that remove the routes to a removed node from the files, and restart the nodes that have them.
+
+    If the routes are in a Kubernetes object, there are no restarts. The chart owns that object, so the operator must
+    change it first, and a further call does the rest. ``consent`` has the accepted risks of the restarts.
+    """
+    removal = state.removal
+    steps: list[ChangeStep] = []
     if removal.routes or removal.unread:
         steps.append(RemoveRoutes(state))
     if removal.routes and _object_with_routes(state.session.cluster):
-        return steps  # the chart owns that object too
+        return steps
     if removal.restarts:
         steps += [DropRoute(name, state, consent) for name in in_order(state.session.cluster, removal.restarts)]
         steps.append(CompareReplicas(state))

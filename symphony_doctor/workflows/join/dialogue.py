@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from symphony_doctor.changes.session import Declined
+from symphony_doctor.jetstream.server_reports import StreamRecord
 from symphony_doctor.join.context import JoinContext, JoinFailed
 from symphony_doctor.join.memory import NamedLoss
 from symphony_doctor.join.steps import Join
@@ -115,16 +116,7 @@ def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, st
     """
     record = context.record
     streams = [stream for stream in record.streams if stream.key in compared and stream.key not in record.confirmed]
-    message_count = sum(stream.messages for stream in streams)
-    consumer_count = 0
-    for stream in streams:
-        consumer_count += sum(1 for consumer in stream.consumers if consumer.is_durable)
-    node_names = ", ".join(node.name for node in context.nodes)
-    yield (
-        f"{node_names} are now one cluster of {len(context.nodes)} nodes. "
-        f"All replicas of {len(streams)} streams were compared. "
-        f"They had {message_count:,} messages and {consumer_count} consumers before."
-    )
+    yield _cluster_summary(context, streams)
 
     # the streams that only replaced nodes had are in `result_lines`
     reported_separately = {stream.key for stream in record.lost_streams}
@@ -134,6 +126,20 @@ def _summary_paragraphs(context: JoinContext, compared: Collection[tuple[str, st
         yield f"As confirmed, these streams lost messages or positions: {names}"
     if record.saved:
         yield f"A copy of the old storage stays on {context.primary.name} until you remove it: {record.saved}"
+
+
+def _cluster_summary(context: JoinContext, streams: Collection[StreamRecord]) -> str:
+    """Return the sentences that name the joined nodes, and count the compared streams with their contents."""
+    message_count = sum(stream.messages for stream in streams)
+    consumer_count = 0
+    for stream in streams:
+        consumer_count += sum(1 for consumer in stream.consumers if consumer.is_durable)
+    node_names = ", ".join(node.name for node in context.nodes)
+    return (
+        f"{node_names} are now one cluster of {len(context.nodes)} nodes. "
+        f"All replicas of {len(streams)} streams were compared. "
+        f"They had {message_count:,} messages and {consumer_count} consumers before."
+    )
 
 
 def print_paragraph(context: JoinContext, paragraph: str) -> None:

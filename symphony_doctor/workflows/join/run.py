@@ -129,12 +129,7 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
     is_primary_up = any(node.is_up for node in primary_nodes)
     try:
         if restarts_for_key or not is_primary_up:
-            # the primary starts alone: without a quorum it deletes nothing
-            stopping = [*others, primary] if restarts_for_key else others
-            await change.stop(stopping, OUTAGE)
-            # if the join fails, their start would give the primary the quorum with which it deletes its streams
-            for shell in others:
-                change.leave_stopped(shell)
+            await _isolate_primary(change, primary, others, stops_primary=restarts_for_key)
             if credentials is None:
                 await start_with_key(primary, session)
             else:
@@ -150,6 +145,20 @@ async def join_for_fix(change: Change, shells: Sequence[NodeShell]) -> str:
     if status:
         raise RepairUncertain("see the output of the join above for the remaining steps")
     return f"{', '.join(shell.name for shell in shells)} are now one cluster"
+
+
+async def _isolate_primary(
+    change: Change, primary: NodeShell, others: Sequence[NodeShell], *, stops_primary: bool
+) -> None:
+    """Stop the other nodes so that the primary can start alone. With ``stops_primary``, stop the primary last.
+
+    Together with the others, the primary would have a quorum, and would delete its streams. Without a quorum it deletes
+    nothing. For the same reason, the others stay stopped even if the join fails.
+    """
+    stopping = [*others, primary] if stops_primary else others
+    await change.stop(stopping, OUTAGE)
+    for shell in others:
+        change.leave_stopped(shell)
 
 
 def _join_session_within_fix(fix_session: ChangeSession, system_credentials: Credentials | None) -> ChangeSession:
@@ -225,10 +234,7 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
         record.refilled = tuple(stream.key for stream in new_plan.streams if stream.refills)
 
     if request.mode is Mode.DRY_RUN:
-        context.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
-        if stops_nodes and await _lacks_options(plan, context):
-            return 1
-        return 0
+        return await _finish_dry_run(plan, context, stops_nodes=stops_nodes)
     if plan.is_complete:
         last_context = JoinContext(plan.nodes, last or record, file, session)
         await _finish_already_joined(last_context, removes_keys=last is not None and request.mode is Mode.JOIN)
@@ -238,6 +244,14 @@ async def _begin(request: JoinRequest, last: JoinRecord | None, file: RecordFile
             await _write_config_only(context)
         return 0
     return await _confirm_and_join(plan, context, verify_plan, is_replacement=bool(replaced))
+
+
+async def _finish_dry_run(plan: JoinPlan, context: JoinContext, *, stops_nodes: bool) -> int:
+    """Print the planned files. Return the exit status: 1 if a join that stops nodes lacks access or confirmations."""
+    context.tell("\n".join((*file_lines(plan), "", "Nothing was changed.")))
+    if stops_nodes and await _lacks_options(plan, context):
+        return 1
+    return 0
 
 
 def _new_record(request: JoinRequest, plan: JoinPlan, join_id: str, last: JoinRecord | None) -> JoinRecord:
@@ -300,18 +314,10 @@ async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
     accounts with streams.
     """
     session = context.session
-    options = session.options
     is_unattended = not session.dialogue.can_ask
     if plan.replacement is not None and is_unattended:
-        missing_options = []
-        if plan.replacement.key_node and not options.system_key:
-            missing_options.append("--system-key")
-        if not options.temporary_keys and accounts_needing_keys(session, plan.accounts):
-            missing_options.append("--temporary-keys")
-        unconfirmed_names = dict.fromkeys(loss.name for loss in plan.losses if loss.name not in options.confirmed)
-        if unconfirmed_names:
-            context.tell(confirmation_advice(unconfirmed_names))
-            missing_options.extend(f"--yes-destructive={name}" for name in unconfirmed_names)
+        missing_options = _missing_key_options(session, plan.replacement.key_node, plan.accounts)
+        missing_options += _explain_unconfirmed_losses(plan, context)
         if missing_options:
             context.tell(offer(session, missing_options, without="--dry-run", purpose="apply this plan"))
             return True
@@ -319,6 +325,28 @@ async def _lacks_options(plan: JoinPlan, context: JoinContext) -> bool:
     if session.request.credentials is None:
         return False
     return await _is_blocked(context)
+
+
+def _missing_key_options(session: ChangeSession, key_node: str, accounts: set[str]) -> list[str]:
+    """Return the options that are missing to add signing keys: to the system account, and to the ``accounts``.
+
+    ``key_node`` is the node that is to load a key for the system account; it is empty if that account needs none.
+    """
+    missing_options = []
+    if key_node and not session.options.system_key:
+        missing_options.append("--system-key")
+    if not session.options.temporary_keys and accounts_needing_keys(session, accounts):
+        missing_options.append("--temporary-keys")
+    return missing_options
+
+
+def _explain_unconfirmed_losses(plan: JoinPlan, context: JoinContext) -> list[str]:
+    """Print how to confirm the losses of a plan that are not confirmed yet, and return the options that do so."""
+    confirmed_names = context.session.options.confirmed
+    unconfirmed_names = dict.fromkeys(loss.name for loss in plan.losses if loss.name not in confirmed_names)
+    if unconfirmed_names:
+        context.tell(confirmation_advice(unconfirmed_names))
+    return [f"--yes-destructive={name}" for name in unconfirmed_names]
 
 
 async def _resume(request: JoinRequest, record: JoinRecord, file: RecordFile, session: ChangeSession) -> int:

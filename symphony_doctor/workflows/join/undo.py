@@ -97,13 +97,18 @@ def is_irreversible(record: JoinRecord) -> bool:
     is_configured_replacement = bool(record.replaced) and record.phase is Phase.CONFIGURED
     if is_configured_replacement and record.version >= _REPLACEMENT_RECORD_VERSION:
         # a cluster that has lost a peer depends on a new node from that node's first start
-        if not record.inherits:
-            return not record.is_unstarted
-        # a new node can start once it has its nats.config; index 0 is the primary
-        changed_paths = [backup.path for backup in record.kept if backup.node != 0]
-        return any(path.endswith(f"/{NATS}") for path in changed_paths)
+        return _has_configured_new_node(record) if record.inherits else not record.is_unstarted
     was_cluster_before = record.grows or record.inherits
     return was_cluster_before and record.phase not in REVERSIBLE
+
+
+def _has_configured_new_node(record: JoinRecord) -> bool:
+    """Tell whether a join has replaced the nats.config of a new node, which can start from then on.
+
+    The record lists a backup for each changed file, with the index of its node. Index 0 is the primary.
+    """
+    changed_paths = [backup.path for backup in record.kept if backup.node != 0]
+    return any(path.endswith(f"/{NATS}") for path in changed_paths)
 
 
 def why_irreversible(record: JoinRecord, primary: str) -> str:
