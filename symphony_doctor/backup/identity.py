@@ -6,6 +6,7 @@ import io
 import tarfile
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import pyrage
@@ -84,6 +85,14 @@ def decrypt_identity(backup: Backup, secret: str) -> dict[str, bytes]:
     except pyrage.DecryptError:
         secret_kind = "key" if identity.recipients else "passphrase"
         raise InputError(f"cannot decrypt {path}: wrong {secret_kind}") from None
+    return _unpack_node_files(backup, packed, path)
+
+
+def _unpack_node_files(backup: Backup, packed: bytes, path: Path) -> dict[str, bytes]:
+    """Return the node files that the manifest lists from the tar archive ``packed``, decrypted from ``path``.
+
+    Raises ``BadBackupError`` if it is not a tar archive, or lacks one of the files.
+    """
     member_names: set[str] = set()
     for node in backup.manifest.nodes:
         member_names.update(file.member for file in node.files)

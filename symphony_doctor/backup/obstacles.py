@@ -127,16 +127,11 @@ def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[Sav
     manifest = backup.manifest
     max_payload = manifest.limits.get("max_payload", math.inf)
     was_limit_lowered = any(older.manifest.limits.get("max_payload", 0) > max_payload for older in earlier)
-    warned_before: set[Key] = set()
-    for older in earlier:
-        warned_before.update(saved.key for saved in older.manifest.streams if saved.warning)
+    warned_before = _streams_with_warnings(earlier)
     backup_seconds = (manifest.finished_at - manifest.started_at).total_seconds()
     shared_deadline = thread_time() + 0.2 + backup_seconds / 20
 
-    streams = [saved for saved in manifest.streams if saved.archive and saved.archive.path.endswith(ENTRIES)]
-    # streams with sources come first: a source adds a header to messages that can have the largest size already
-    streams.sort(key=lambda saved: (not saved.config.get("sources"), saved.messages))
-    for saved in streams:
+    for saved in _streams_to_read(manifest):
         is_suspect = was_limit_lowered or saved.key in warned_before or saved.method == "messages"
         deadline = math.inf if is_suspect else shared_deadline
         payload_limit = _payload_limit(backup, saved, max_payload)
@@ -144,6 +139,23 @@ def _check_archives(backup: Backup, earlier: list[Backup]) -> Iterator[tuple[Sav
         can_have_oversized_message = bool(saved.config.get("sources")) and saved.bytes > max_payload
         needs_restore_test = can_have_oversized_message and thread_time() > deadline
         yield saved, refusal or warning, needs_restore_test
+
+
+def _streams_with_warnings(backups: list[Backup]) -> set[Key]:
+    """Return the streams of which any of the backups has warned that their restore has a problem."""
+    keys: set[Key] = set()
+    for backup in backups:
+        keys.update(saved.key for saved in backup.manifest.streams if saved.warning)
+    return keys
+
+
+def _streams_to_read(manifest: Manifest) -> list[SavedStream]:
+    """Return the streams whose archive has the format of NATS 2.15: those with sources first, then small before large.
+
+    A source adds a header to each message that it copies, so a message of the largest allowed size becomes too large.
+    """
+    streams = [saved for saved in manifest.streams if saved.archive and saved.archive.path.endswith(ENTRIES)]
+    return sorted(streams, key=lambda saved: (not saved.config.get("sources"), saved.messages))
 
 
 def _payload_limit(backup: Backup, saved: SavedStream, server_limit: float) -> float:

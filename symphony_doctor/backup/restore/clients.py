@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from symphony_doctor.backup.restore.origins import AnyStream, Key, OriginIndex, upstreams
@@ -68,17 +68,8 @@ async def client_notes(system: JetStream, situation: Situation, plan: RestorePla
             f"$SYS.REQ.ACCOUNT.{account}.CONNZ", dict[str, Any], subscriptions=True, limit=2**16
         )
         account_name = plan.names.get(account, account)
-        # ``None`` stands for a reader that no subject identifies, such as that of a pull consumer
-        may_be_any_client = None in deliver_subjects[account]
-        lines = []
-        for connz in responses.values():
-            connections = (connz or {}).get("connections") or ()
-            for connection in connections:
-                is_subscribed = not deliver_subjects[account].isdisjoint(connection.get("subscriptions_list", ()))
-                if is_subscribed or may_be_any_client:
-                    name = connection.get("name") or "no name"
-                    lines.append(f"  {account_name}: {name} at {connection.get('ip')}:{connection.get('port')}")
-        return sorted(lines)
+        readers = _possible_readers(responses.values(), deliver_subjects[account])
+        return sorted(_connection_line(account_name, connection) for connection in readers)
 
     notes = []
     for account_lines in await for_each(list_clients, deliver_subjects):
@@ -89,6 +80,29 @@ async def client_notes(system: JetStream, situation: Situation, plan: RestorePla
         restart = shell_line("symphony-doctor", "restart", *options)
         notes += ["Symphony can have watchers and caches. After the restore, restart it:", f"  {restart}"]
     return notes
+
+
+def _possible_readers(
+    connz_responses: Iterable[dict[str, Any] | None], deliver_subjects: set[str | None]
+) -> Iterator[dict[str, Any]]:
+    """Yield the connections in the servers' CONNZ responses that subscribe to one of the consumers' deliver subjects.
+
+    ``None`` among the subjects stands for a reader that no subject identifies, such as that of a pull consumer. Any
+    connection can be that reader, so all are yielded.
+    """
+    may_be_any_client = None in deliver_subjects
+    for connz in connz_responses:
+        connections = (connz or {}).get("connections") or ()
+        for connection in connections:
+            is_subscribed = not deliver_subjects.isdisjoint(connection.get("subscriptions_list", ()))
+            if is_subscribed or may_be_any_client:
+                yield connection
+
+
+def _connection_line(account_name: str, connection: dict[str, Any]) -> str:
+    """Return the indented line that names a client connection by its account, name and address."""
+    name = connection.get("name") or "no name"
+    return f"  {account_name}: {name} at {connection.get('ip')}:{connection.get('port')}"
 
 
 def _deliver_subjects(streams: Iterable[Key], situation: Situation, plan: RestorePlan) -> dict[str, set[str | None]]:

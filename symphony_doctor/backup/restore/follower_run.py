@@ -37,6 +37,32 @@ from symphony_doctor.sources.backups import Backup
 _POSITION_ERROR = "Cannot keep the position of {} in its source: {}"
 
 
+class _RestoredOrigin(msgspec.Struct, frozen=True):
+    """A stream that is being restored, as seen by the sources that copy from it.
+
+    A source's position is the origin's sequence up to which it has copied.
+    """
+
+    last_seq: int
+    has_unrelated_sequences: bool
+    """whether the sources have copied from a stream that shares only its name with the saved one"""
+    may_have_moved_back: bool
+    """in a rollback: whether the server may have moved the sources back to the end of what the failed restore loaded"""
+
+    def has_position(self, position: int) -> bool:
+        """Tell whether a source's position is a sequence of the restored stream."""
+        return 0 < position <= self.last_seq and not self.has_unrelated_sequences
+
+    def start_after(self, position: int) -> int:
+        """Return where a source must continue: after its position if the stream has that, or else after its end."""
+        return position + 1 if self.has_position(position) else self.last_seq + 1
+
+    def can_resume(self, position: int, stored_seq: int) -> bool:
+        """Tell whether a source continues correctly by itself, after ``stored_seq``, the last message it stored."""
+        may_repeat = self.may_have_moved_back and stored_seq <= position
+        return self.has_position(position) and stored_seq <= self.last_seq and not may_repeat
+
+
 class Following:
     """Orders the mirrors of one restore, and keeps the positions of sources. Its requests raise ``RequestFailed``."""
 
@@ -186,14 +212,9 @@ class Following:
         """
         account, name = key
         info = await client.stream(name)
-        origin_last_seq = loaded.last_seq if loaded else origin.last_seq
+        restored_origin = self._describe_origin(origin, loaded)
         sources = info.config.get("sources") or []  # changes to this list also change ``info.config``
         is_new_server = info.version in SOURCE_POSITIONS
-        is_rollback = self._is_rollback(origin)
-        # the follower has copied from a stream that shares only its name with the saved origin
-        has_unrelated_sequences = not is_rollback and self._plan.recreated.get(origin.key)
-        # some servers have moved the source back to the end of the origin that the failed restore had loaded
-        may_have_moved_back = is_rollback and self._plan.version in SOURCE_MOVES_BACK
 
         reported_positions = await positions(client, info)
         last_messages = await last_copied(client, info.name, sources)
@@ -209,17 +230,14 @@ class Following:
             current_position = _estimate_position(info, index, reported_positions[index], stored_seq)
             # the position from the first call counts, because the restore itself can move the source
             position = self._first_positions.setdefault((key, index), current_position)
-            is_position_valid = 0 < position <= origin_last_seq and not has_unrelated_sequences
-            start = position + 1 if is_position_valid else origin_last_seq + 1
+            start = restored_origin.start_after(position)
 
             # a server recognises a new origin by the creation time in the stored message, if there is such a message
             detects_new_origin = is_new_server and (has_creation_time or not stored_seq)
-            may_repeat = may_have_moved_back and stored_seq <= position
-            resumes_correctly = is_position_valid and stored_seq <= origin_last_seq and not may_repeat
             if detects_new_origin:
                 if not loaded:
                     start_by_index[index] = start
-            elif loaded and not resumes_correctly:
+            elif loaded and not restored_origin.can_resume(position, stored_seq):
                 sources[index] = with_equivalent_filters(source, loaded.loaded_at)
                 start_by_index[index] = start
 
@@ -228,6 +246,15 @@ class Following:
             if loaded:
                 # the starts are needed only until the sources have used them
                 await remove_starts(client, info.config, start_by_index, is_new_server=is_new_server)
+
+    def _describe_origin(self, origin: SavedStream, loaded: Loaded | None) -> _RestoredOrigin:
+        """Return the facts about an origin that decide where sources continue. ``loaded`` is set after its load."""
+        is_rollback = self._is_rollback(origin)
+        return _RestoredOrigin(
+            last_seq=loaded.last_seq if loaded else origin.last_seq,
+            has_unrelated_sequences=not is_rollback and bool(self._plan.recreated.get(origin.key)),
+            may_have_moved_back=is_rollback and self._plan.version in SOURCE_MOVES_BACK,
+        )
 
     async def before_opening(self, client: JetStream, loaded: Loaded) -> Config:
         """Return the configuration that opens a restored stream to clients, after preparing the streams around it.

@@ -410,20 +410,32 @@ def _plan_account(situation: Situation, selection: Selection, key: str, *, is_sa
 
     # the cluster's JWT is at least as new as the saved one
     if current is not None and (current.issued_at or 0) >= issued_at(saved):
-        # a node that got no copy of the system account's JWT has started with the older one of nats.config
-        is_same_jwt = current.token_id == saved.jti and current.issued_at == saved.issued_at
-        is_current_system_jwt = is_same_jwt and key == system_account(cluster)
-        if is_current_system_jwt and _any_server_has_older_jwt(cluster, key, current.issued_at or 0):
-            return AccountStep(key, RestoreAction.REPLACE, jwt=saved)
-        return AccountStep(key, RestoreAction.KEEP)
+        return _plan_up_to_date_account(cluster, key, current, saved)
 
-    is_trusted = saved.signature_valid and saved.subject == key and saved.issuer in trusted_signers(cluster)
-    if not is_trusted:
+    if not _is_trusted_jwt(saved, key, cluster):
         action = RestoreAction.KEEP if current else RestoreAction.REFUSE
         return AccountStep(key, action, "The cluster's operator has not signed the saved JWT")
     if current is not None:
         return _plan_outdated_account(situation, key, current, saved)
     return _plan_missing_account(situation, selection, key, saved, is_same_cluster=is_same_cluster)
+
+
+def _is_trusted_jwt(jwt: Jwt, account: str, cluster: Cluster) -> bool:
+    """Tell whether a JWT is that of the account, and has a valid signature by a key that the cluster trusts."""
+    return bool(jwt.signature_valid) and jwt.subject == account and jwt.issuer in trusted_signers(cluster)
+
+
+def _plan_up_to_date_account(cluster: Cluster, key: str, current: Token, saved: Jwt) -> AccountStep:
+    """Keep an account whose JWT is at least as new as the saved one, unless a server lacks the system account's JWT.
+
+    A node that got no copy of the system account's JWT has started with the older one in nats.config. If the saved
+    JWT is the current one, it is then pushed again.
+    """
+    is_same_jwt = current.token_id == saved.jti and current.issued_at == saved.issued_at
+    is_current_system_jwt = is_same_jwt and key == system_account(cluster)
+    if is_current_system_jwt and _any_server_has_older_jwt(cluster, key, current.issued_at or 0):
+        return AccountStep(key, RestoreAction.REPLACE, jwt=saved)
+    return AccountStep(key, RestoreAction.KEEP)
 
 
 def _plan_outdated_account(situation: Situation, key: str, current: Token, saved: Jwt) -> AccountStep:
@@ -576,12 +588,7 @@ def _apply_confirmations(
     stream's name, or ``ACCOUNT/STREAM`` if several accounts have such a stream. The long form is always accepted,
     with the account's name or its public key. A confirmed step gets the action ``REPLACE``.
     """
-    # A name alone must not confirm the loss of another tenant's stream. Mirrors in memory do not make a name ambiguous:
-    # they often have the name of their origin, and are rebuilt anyway when it is replaced.
-    name_counts = Counter[str]()
-    for (_, stream_name), step in steps.items():
-        if step.existing and not _is_memory_mirror(step.existing):
-            name_counts[stream_name] += 1
+    name_counts = _count_existing_names(steps)
 
     updated_steps = dict(steps)
     for key, step in steps.items():
@@ -600,6 +607,18 @@ def _apply_confirmations(
         action = RestoreAction.REPLACE if is_confirmed and not is_already_replaced else step.action
         updated_steps[key] = replace(step, action=action, confirm_with=confirm_with)
     return updated_steps
+
+
+def _count_existing_names(steps: Mapping[Key, StreamStep]) -> Counter[str]:
+    """Count the existing streams of each name, so that a name alone cannot confirm the loss of another tenant's stream.
+
+    Mirrors in memory do not count. They often have the name of their origin, and are rebuilt when it is replaced.
+    """
+    name_counts = Counter[str]()
+    for (_, stream_name), step in steps.items():
+        if step.existing and not _is_memory_mirror(step.existing):
+            name_counts[stream_name] += 1
+    return name_counts
 
 
 def _is_memory_mirror(stream: StreamRecord) -> bool:

@@ -137,12 +137,8 @@ def plan_save(
 
     # an empty stream name excludes the whole account
     included = [account for account in streams_by_account if (account, "") not in excluded]
-    needing_login = [account for account in included if account not in definitions]
-    without_login = {account for account in needing_login if not access.can_log_in(account, cluster)}
+    without_login, needing_key = _check_logins(included, definitions, access, cluster)
     accessible = {account: streams_by_account[account] for account in included if account not in without_login}
-    needing_key = tuple(
-        account for account in needing_login if account in accessible and not access.has_key(account, cluster)
-    )
     return SavePlan(
         accounts=accessible,
         temporary_keys=needing_key,
@@ -153,6 +149,21 @@ def plan_save(
         assigned=assigned,
         definitions=definitions,
     )
+
+
+def _check_logins(
+    accounts: list[str], exempt: Collection[str], access: RepairAccess, cluster: Cluster
+) -> tuple[set[str], tuple[str, ...]]:
+    """Return the accounts to which ``access`` allows no login, and those whose login needs a temporary signing key.
+
+    The ``exempt`` accounts are saved without a login, so they are in neither group.
+    """
+    needing_login = [account for account in accounts if account not in exempt]
+    without_login = {account for account in needing_login if not access.can_log_in(account, cluster)}
+    needing_key = tuple(
+        account for account in needing_login if account not in without_login and not access.has_key(account, cluster)
+    )
+    return without_login, needing_key
 
 
 def _assignments(cluster: Cluster) -> dict[Key, Assignment]:

@@ -537,19 +537,14 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
     session.journal.cluster = manifest.cluster
     identity_file = _require_identity(backup, shell.name, options.typed)
     node = saved_node(backup, shell.name)
-    system_jwts = [
-        account.jwt for account in manifest.accounts if account.id == manifest.system_account and account.jwt
-    ]
-    require_intact(backup, [identity_file, *system_jwts])
+    require_intact(backup, [identity_file, *_system_jwt_files(backup)])
     content_by_member = decrypt_identity(backup, secret())
     steps = await plan_files(backup, node, content_by_member, shell)
     old_file_suffix = f".before-restore-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     dialogue.show(_file_lines(steps, shell, old_file_suffix))
 
     replaces_files = any(step.state is State.DIFFERENT for step in steps)
-    is_allowed = node.name in options.confirmed or not replaces_files
-    if not is_allowed and not options.dry_run:
-        is_allowed = dialogue.agrees_to_loss(f"This replaces the configuration in {shell.directory}", node.name)
+    is_allowed = not replaces_files or _confirms_replacement(node.name, shell, session)
     is_applied = False
     is_needed = any(step.changes for step in steps)
     if not is_allowed:
@@ -568,6 +563,21 @@ async def restore_node(backup: Backup, secret: Callable[[], str], shell: NodeShe
         write_json(report, dialogue.secrets)
     would_succeed = options.dry_run and is_allowed
     return 0 if is_restored or would_succeed else 1
+
+
+def _system_jwt_files(backup: Backup) -> list[SavedFile]:
+    """Return the backup's file with the JWT of the system account; an empty list if it has none."""
+    manifest = backup.manifest
+    return [account.jwt for account in manifest.accounts if account.id == manifest.system_account and account.jwt]
+
+
+def _confirms_replacement(node_name: str, shell: NodeShell, session: ChangeSession) -> bool:
+    """Tell whether the operator confirms replacing a node's files, by option or at a prompt. A dry run never asks."""
+    if node_name in session.options.confirmed:
+        return True
+    if session.options.dry_run:
+        return False
+    return session.dialogue.agrees_to_loss(f"This replaces the configuration in {shell.directory}", node_name)
 
 
 def _require_identity(backup: Backup, node_name: str, typed: Sequence[str]) -> SavedFile:
