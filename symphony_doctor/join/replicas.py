@@ -163,7 +163,8 @@ class Replication:
                 progress.end((account, name))
 
             await for_each(scale_stream, replica_counts)
-            # the ledger would wait for the replicas that have no room
+            # A stream without room is not compared if it lacks some of its configured replicas, because the ledger
+            # would wait for those replicas in vain.
             comparable = [
                 stream
                 for stream in before_scaling.streams

@@ -490,10 +490,17 @@ def _not_collected(cluster: Cluster, request: Request) -> Iterator[str]:
     for node in cluster.nodes:
         if isinstance(node.log, Missing) and node.log.reason is Reason.NO_LOG:
             yield f"Missing: the log of {node.name}: {node.log.why}"
-    if any(isinstance(node.server, Missing) and node.server.reason is Reason.NO_CREDENTIALS for node in cluster.nodes):
+    if _lacks_server_state(cluster):
         command = credentials_command(cluster, request)
         advice = f"Run `{shell_line(*command)}` first" if command else "Use --creds FILE"
         yield f"Missing: the state of the servers, which only the system account sees. {advice}"
+
+
+def _lacks_server_state(cluster: Cluster) -> bool:
+    """Tell whether the state of any server is missing because the doctor had no credentials to ask for it."""
+    return any(
+        isinstance(node.server, Missing) and node.server.reason is Reason.NO_CREDENTIALS for node in cluster.nodes
+    )
 
 
 def _omitted_parts(options: BundleOptions, answers: Answers) -> Iterator[Omitted]:

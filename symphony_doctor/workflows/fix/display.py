@@ -122,9 +122,7 @@ class PlanDisplay:
         includes_restarts = session.options.restart or whole_plan.controls_nodes
         # if the doctor does not restart nodes, the plan shows the commands for the user
         render = None if includes_restarts else command_printer(session.cluster, session.request)
-        steps = whole_plan.plan.steps
-        ready_steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
-        waiting_steps = [planned for planned in steps if planned.id in whole_plan.waiting]
+        ready_steps, waiting_steps = _split_by_system_account(whole_plan)
         restarts = whole_plan.restarts if includes_restarts else ()
         first_key_steps, last_key_steps = key_steps(whole_plan.key, session)
         if whole_plan.foresees_key:
@@ -143,6 +141,14 @@ class PlanDisplay:
             *map(_restart_item, later_restarts),
             *map(_foreseen_item, (*whole_plan.deferred, *whole_plan.foreseen)),
         ]
+
+
+def _split_by_system_account(whole_plan: WholePlan) -> tuple[list[PlannedStep], list[PlannedStep]]:
+    """Return the steps of a plan that can run at once, and those that wait for access to the system account."""
+    steps = whole_plan.plan.steps
+    ready_steps = [planned for planned in steps if planned.id not in whole_plan.waiting]
+    waiting_steps = [planned for planned in steps if planned.id in whole_plan.waiting]
+    return ready_steps, waiting_steps
 
 
 def _key_item(step: ChangeStep, finding_ids: Collection[str]) -> _PlanItem:

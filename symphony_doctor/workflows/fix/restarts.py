@@ -182,8 +182,7 @@ class Restarts:
         if due_nodes and (warning := unmarked_copy_warning(session.cluster, session.journal.directory)):
             raise RestartFailed(warning)
         _report_manual_restarts(session, [name for name in due_nodes if name not in session.shells])
-        confirmed_names = {restart.node for restart in self.confirmed if restart.command}
-        pending = [name for name in due_nodes if name in session.shells and name in confirmed_names]
+        pending = self._controlled_and_confirmed(due_nodes)
         if hung := _worth_resuming(session.cluster, pending):
             yield ResumeServers(hung, self)
         while operations := self._still_due(outcomes, pending):
@@ -191,6 +190,11 @@ class Restarts:
             pending.remove(name)
             operation = effective_operation(session.cluster, name, operations[name])
             yield RestartForRepair(name, operation, self, follows_changes=bool(self.restarted or outcomes))
+
+    def _controlled_and_confirmed(self, names: Iterable[str]) -> list[str]:
+        """Return those of the named nodes that the doctor can control, and whose restart the user has confirmed."""
+        confirmed_names = {restart.node for restart in self.confirmed if restart.command}
+        return [name for name in names if name in self._session.shells and name in confirmed_names]
 
     def _still_due(self, outcomes: Iterable[Outcome], names: Collection[str]) -> dict[str, Operation]:
         """Return the starts and restarts among some nodes that the latest diagnosis and the ``outcomes`` demand.

@@ -43,7 +43,8 @@ class SavedIdentities:
             if isinstance(contents, DoctorError):
                 failures.append(contents)  # an older backup can have another passphrase
                 continue
-            for saved_node in sorted(backup.manifest.nodes, key=lambda saved: saved.name != node):
+            preferred_first = sorted(backup.manifest.nodes, key=lambda saved: saved.name != node)
+            for saved_node in preferred_first:
                 files: dict[str, bytes] = {file.role: contents[file.member] for file in saved_node.files}
                 if NATS in files and SYMPHONY in files and _have_identity(files, system_account):
                     return files
