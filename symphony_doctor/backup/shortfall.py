@@ -74,6 +74,19 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
             archive = Archive(file, saved.first_seq)
             required, expired = await asyncio.to_thread(_count_required_and_expired, saved, archive, state, now)
 
+    _require_count(saved, state, required)
+    if expired:
+        return required, [f"{expired} of the saved messages had expired"]
+    if has_expired_messages:
+        return state.messages, ["some of the saved messages had expired"]
+    return state.messages, []
+
+
+def _require_count(saved: SavedStream, state: State, required: int) -> None:
+    """Raise ``RequestFailed`` unless a loaded stream reaches the saved end and has the ``required`` number of messages.
+
+    More messages than were saved are an error too, but only if the saved count is exact and still applies.
+    """
     has_limits_retention = saved.config.get("retention") == "limits"
     is_count_exact = saved.has_exact_counts and state.last_seq == saved.last_seq and has_limits_retention
     has_too_few = state.last_seq < saved.last_seq or state.messages < required
@@ -83,11 +96,6 @@ async def require_messages(saved: SavedStream, backup: Backup, loaded: StreamInf
             f"the server has loaded {state.messages:,} messages up to sequence {state.last_seq:,}; "
             f"expected {required:,} up to {saved.last_seq:,}"
         )
-    if expired:
-        return required, [f"{expired} of the saved messages had expired"]
-    if has_expired_messages:
-        return state.messages, ["some of the saved messages had expired"]
-    return state.messages, []
 
 
 def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: State, now: datetime) -> tuple[int, int]:
@@ -125,14 +133,19 @@ def _count_required_and_expired(saved: SavedStream, archive: Archive, loaded: St
                 survivors_by_subject.clear()
             survivors_by_subject[message.name] = 1 if rollup else survivors_by_subject[message.name] + 1
 
-    max_per_subject = config.get("max_msgs_per_subject", 0)
-    if max_per_subject <= 0:
-        max_per_subject = saved.messages
     if saved.has_exact_counts:
         required = saved.messages - expired - consumed
     else:
-        required = sum(min(max_per_subject, count) for count in survivors_by_subject.values())
+        required = _count_within_history(saved, survivors_by_subject)
     return max(0, min(required, saved.messages)), expired
+
+
+def _count_within_history(saved: SavedStream, count_by_subject: Counter[bytes]) -> int:
+    """Return how many of the counted messages a stream keeps, given its ``max_msgs_per_subject``."""
+    max_per_subject = saved.config.get("max_msgs_per_subject", 0)
+    if max_per_subject <= 0:
+        max_per_subject = saved.messages
+    return sum(min(max_per_subject, count) for count in count_by_subject.values())
 
 
 def _consumer_progress(saved: SavedStream, archive: Archive) -> list[_ConsumerProgress]:

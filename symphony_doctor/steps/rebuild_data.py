@@ -119,27 +119,37 @@ def _move_torn_parts(cluster: Cluster, node: Node, damage: StoreDamage) -> Itera
     """
     if not damage.exists:
         return
-    raft_directory = f"{system_account(cluster)}/_js_"
-    groups = [META_GROUP] if damage.is_meta_torn else []
-    groups += [torn.group for torn in damage.streams if torn.group]
     # the logs go first: an interrupted move must not leave a log without its messages
-    parts = [f"{raft_directory}/{group}" for group in groups]
-    has_lost_store_while_running = node.is_up and _has_no_store(node)
-    if has_lost_store_while_running:
-        parts = [raft_directory]
-
-    stored_streams = {(directory.account, directory.name) for directory in items_of(node.stream_directories)}
-    without_messages = [torn.key for torn in damage.streams if not torn.has_messages]
-    for key in without_messages:
-        if (key.account, key.name) in stored_streams:
-            # only the messages move, so the positions of the consumers stay
-            parts.append(f"{key.account}/streams/{key.name}/msgs")
-
+    parts = (*_torn_raft_logs(cluster, node, damage), *_torn_message_directories(node, damage))
     backup_path = Aside(aside_base(node, damage.store))
     heading = "Move the torn parts of the store aside"
-    yield MoveTorn(damage.store, tuple(parts), backup_path, node=node.name, heading=heading)
+    yield MoveTorn(damage.store, parts, backup_path, node=node.name, heading=heading)
     if damage.streams or node.is_up:
         yield Pause(int(timing.ELECTION), heading="Wait until the other nodes have elected their leaders")
+
+
+def _torn_raft_logs(cluster: Cluster, node: Node, damage: StoreDamage) -> list[str]:
+    """Return the paths in a store of the damaged Raft logs; of all logs if a running node has lost its store."""
+    raft_directory = f"{system_account(cluster)}/_js_"
+    if node.is_up and _has_no_store(node):
+        return [raft_directory]
+    groups = [META_GROUP] if damage.is_meta_torn else []
+    groups += [torn.group for torn in damage.streams if torn.group]
+    return [f"{raft_directory}/{group}" for group in groups]
+
+
+def _torn_message_directories(node: Node, damage: StoreDamage) -> list[str]:
+    """Return the paths in a store of the ``msgs`` directories of the streams that have lost their messages.
+
+    The rest of a stream's directory is not included, so that the positions of its consumers stay.
+    """
+    stored_streams = {(directory.account, directory.name) for directory in items_of(node.stream_directories)}
+    without_messages = [torn.key for torn in damage.streams if not torn.has_messages]
+    return [
+        f"{key.account}/streams/{key.name}/msgs"
+        for key in without_messages
+        if (key.account, key.name) in stored_streams
+    ]
 
 
 def _copy_accounts(cluster: Cluster, node: Node) -> Iterator[AnyStep]:

@@ -509,8 +509,16 @@ def _plan_stream(situation: Situation, selection: Selection, saved: SavedStream)
     # the backup has no messages of a mirror in memory, so the existing one is at least as good
     if saved.method == "definition":
         return StreamStep(saved, RestoreAction.KEEP, existing)
+    return _plan_existing_stream(situation, saved, existing, is_selected_by_name=bool(selection.streams))
 
-    is_selected_by_name = bool(selection.streams)
+
+def _plan_existing_stream(
+    situation: Situation, saved: SavedStream, existing: StreamRecord, *, is_selected_by_name: bool
+) -> StreamStep:
+    """Decide whether an existing stream is up to date, is replaced as empty, or needs a confirmation to be replaced.
+
+    ``is_selected_by_name`` means that the operator has named the stream with ``--stream``.
+    """
     has_nothing_to_lose = _is_certainly_empty(existing)
     was_emptied = has_nothing_to_lose and saved.messages
     was_just_restored = saved.key in situation.history.unfinished
@@ -658,17 +666,14 @@ def check_feasibility(
 ) -> dict[Key, StreamStep]:
     """Return the steps with a refusal for each stream that cannot be restored, and a replica count for the others.
 
-    ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server. Of several reasons
-    for a refusal, the last one below is reported. A stream that is kept is never refused.
+    ``future_cluster`` has the JWTs that the plan pushes. ``version`` is that of the oldest server. A stream's own
+    reason for a refusal precedes that of its account. A stream that is kept is never refused.
     """
     account_refusals = {account.key: _account_refusal(situation, account, future_cluster) for account in accounts}
     checked_steps = dict(steps)
     for key, step in steps.items():
-        reason = account_refusals[step.saved.account]
-        if needs_new_server(step.saved, version):
-            reason = "It was saved by NATS 2.15 or later, and older servers cannot read it. Upgrade the nodes"
-        if restoring(step.saved.config):
-            reason = "It was saved during an unfinished restore. Use an earlier backup"
+        account_refusal = account_refusals[step.saved.account]
+        reason = _archive_refusal(step.saved, version) or account_refusal
         if reason and step.action is not RestoreAction.KEEP:
             checked_steps[key] = replace(step, action=RestoreAction.REFUSE, reason=reason)
 
@@ -680,6 +685,15 @@ def check_feasibility(
         action = step.action if fit.replicas else RestoreAction.REFUSE
         checked_steps[key] = replace(step, action=action, replicas=fit.replicas, reason=fit.reason)
     return checked_steps
+
+
+def _archive_refusal(saved: SavedStream, version: str) -> str:
+    """Return why servers of this ``version`` cannot restore a stream as it was saved; empty if they can."""
+    if restoring(saved.config):
+        return "It was saved during an unfinished restore. Use an earlier backup"
+    if needs_new_server(saved, version):
+        return "It was saved by NATS 2.15 or later, and older servers cannot read it. Upgrade the nodes"
+    return ""
 
 
 def _account_refusal(situation: Situation, account: AccountStep, future_cluster: Cluster) -> str:

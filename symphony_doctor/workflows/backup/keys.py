@@ -102,15 +102,11 @@ class KeyCommand(Struct, frozen=True):
         """
         dialogue = self.session.dialogue
         is_complete = not any(bucket.has_errors for bucket in buckets)
-        matches_nothing = not any(bucket.matched or bucket.keys or bucket.error for bucket in buckets)
-        if self.patterns and matches_nothing:
+        if self.patterns and _matches_nothing(buckets):
             is_complete = False
             dialogue.tell("No key of the backup matches --keys. Use '>' for all, or --at for another backup.")
         if not self._is_read_only:
-            has_unwritten_keys = any(bucket.pending for bucket in buckets)
-            # the backup has no matching key in such a bucket, and its advice names a command that can help
-            needs_other_command = any(bucket.advice and not bucket.matched for bucket in buckets)
-            if has_unwritten_keys or needs_other_command:
+            if _has_work_left(buckets):
                 is_complete = False
             undo_command = _command_with_same_access(self.session, "fix", "undo", plan_id) if plan_id else ""
             dialogue.show(key_text.result_lines(buckets, undo_command, is_complete=is_complete))
@@ -288,6 +284,19 @@ class KeyCommand(Struct, frozen=True):
             restored_count = sum(1 for key in bucket.keys if key.is_restored)
             record.write(FAILED if bucket.error else DONE, f"wrote {restored_count}")
         return plan_id
+
+
+def _matches_nothing(buckets: list[Comparison]) -> bool:
+    """Tell whether all buckets were compared without an error, and none has a matching key, saved or live."""
+    return not any(bucket.matched or bucket.keys or bucket.error for bucket in buckets)
+
+
+def _has_work_left(buckets: list[Comparison]) -> bool:
+    """Tell whether a restore has left keys unwritten, or a bucket needs another command."""
+    has_unwritten_keys = any(bucket.pending for bucket in buckets)
+    # the backup has no matching key in such a bucket, and its advice names a command that can help
+    needs_other_command = any(bucket.advice and not bucket.matched for bucket in buckets)
+    return has_unwritten_keys or needs_other_command
 
 
 def _describe_alternative(bucket: Comparison, other_copy: SavedStream, *, is_newer: bool) -> str:

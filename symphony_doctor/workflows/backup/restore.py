@@ -42,7 +42,7 @@ from symphony_doctor.changes.repair_access import system_user
 from symphony_doctor.changes.session import ChangeSession, Declined, Outdated
 from symphony_doctor.console.output import write_json
 from symphony_doctor.errors import InputError, UsageError
-from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedFile, SavedStream
+from symphony_doctor.formats.backup_manifest import WHOLE_NAME, BadBackupError, SavedAccount, SavedFile, SavedStream
 from symphony_doctor.formats.nats.jwt import Jwt, JwtError, decode
 from symphony_doctor.formats.printable import one_line
 from symphony_doctor.jetstream.client import JetStream
@@ -123,12 +123,8 @@ async def restore(backup: Backup, selection: Selection, session: ChangeSession) 
     account_keys, streams = select_or_offer(backup, selection, session)
     selected_keys = set(account_keys)
     accounts = [account for account in backup.manifest.accounts if account.id in selected_keys]
-    files = [account.jwt for account in accounts if account.jwt]
-    for stream in streams:
-        files.extend(stream.files)
-    total_bytes = sum(file.size for file in files)
-    if total_bytes > _SLOW_VERIFICATION_BYTES:
-        session.dialogue.warn(f"Verifying {size_words(total_bytes)} of the backup")
+    files = _files_of(accounts, streams)
+    _announce_slow_verification(files, session.dialogue)
     _, cluster = await asyncio.gather(asyncio.to_thread(require_intact, backup, files), session.observe())
     jwts = {account.id: read_jwt(backup, account.jwt) for account in accounts if account.jwt}
 
@@ -150,6 +146,21 @@ async def restore(backup: Backup, selection: Selection, session: ChangeSession) 
         return await _RestoreWorkflow(backup, situation, selection, session).run()
     except RepairRefused as error:
         raise InputError(str(error)) from None
+
+
+def _files_of(accounts: Sequence[SavedAccount], streams: Sequence[SavedStream]) -> list[SavedFile]:
+    """Return the backup's files that belong to these accounts and streams."""
+    files = [account.jwt for account in accounts if account.jwt]
+    for stream in streams:
+        files.extend(stream.files)
+    return files
+
+
+def _announce_slow_verification(files: Sequence[SavedFile], dialogue: Dialogue) -> None:
+    """Tell the operator that the files are being verified, if they are so large that this takes a while."""
+    total_bytes = sum(file.size for file in files)
+    if total_bytes > _SLOW_VERIFICATION_BYTES:
+        dialogue.warn(f"Verifying {size_words(total_bytes)} of the backup")
 
 
 def read_jwt(backup: Backup, file: SavedFile) -> Jwt:
@@ -268,11 +279,7 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
     """
     doubtful = [step.saved for step in plan.streams if step.may_lack_data and not step.action.changes]
     buckets = [saved for saved in doubtful if _is_small_bucket(saved)]
-    accounts = {saved.account for saved in buckets if session.access.can_log_in(saved.account, session.cluster)}
-    # the operator has not confirmed a temporary signing key yet, except by --yes
-    may_add_signing_keys = session.options.yes and not session.options.dry_run
-    if not may_add_signing_keys:
-        accounts -= accounts_needing_keys(session, accounts)
+    accounts = _accounts_readable_before_confirmation(buckets, session)
     signing_key_lines = keys_lines(session, accounts)
     session.dialogue.show(signing_key_lines)
 
@@ -288,6 +295,19 @@ async def _compare_keys(backup: Backup, plan: RestorePlan, session: ChangeSessio
                         keys = await Comparison(backup, saved).compare(client)
                         lacks_keys[saved.key] = any(key.state in MISSING for key in keys)
     return lacks_keys
+
+
+def _accounts_readable_before_confirmation(streams: Sequence[SavedStream], session: ChangeSession) -> set[str]:
+    """Return the accounts of these streams to which the doctor may log in before the operator has confirmed a plan.
+
+    A login that needs a temporary signing key changes the cluster, so it is allowed only with ``--yes``, and never in
+    a dry run.
+    """
+    accounts = {saved.account for saved in streams if session.access.can_log_in(saved.account, session.cluster)}
+    may_add_signing_keys = session.options.yes and not session.options.dry_run
+    if not may_add_signing_keys:
+        accounts -= accounts_needing_keys(session, accounts)
+    return accounts
 
 
 def _is_small_bucket(saved: SavedStream) -> bool:
@@ -487,24 +507,35 @@ def _require_within_confirmed(confirmed: RestorePlan, fresh: RestorePlan, dialog
     The cluster can change while the operator reads a plan, and a restore must do no more than was confirmed. It may
     do less: a stream that is no longer restored only gets a warning.
     """
+    _require_confirmed_accounts(confirmed, fresh)
+    confirmed_actions = {step.saved.key: step.action for step in confirmed.streams}
+    for step in fresh.streams:
+        confirmed_action = confirmed_actions.get(step.saved.key, RestoreAction.KEEP)
+        label = fresh.label(step.saved.key)
+        is_confirmed_rebuild = step.saved.key in confirmed.mirrors and step.saved.key in fresh.mirrors
+        if _exceeds_confirmed(step.action, confirmed_action, is_confirmed_rebuild=is_confirmed_rebuild):
+            raise Outdated(f"stream {label} was changed")
+        if confirmed_action.changes and not step.action.changes:
+            dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
+
+
+def _require_confirmed_accounts(confirmed: RestorePlan, fresh: RestorePlan) -> None:
+    """Raise ``Outdated`` if a ``fresh`` plan pushes the JWT of an account that the ``confirmed`` one left alone."""
     confirmed_accounts = {step.key for step in confirmed.accounts if step.action.changes}
     for account in fresh.accounts:
         if account.action.changes and account.key not in confirmed_accounts:
             raise Outdated(f"account {fresh.names.get(account.key, account.key)} has another JWT")
 
-    confirmed_actions = {step.saved.key: step.action for step in confirmed.streams}
-    for step in fresh.streams:
-        confirmed_action = confirmed_actions.get(step.saved.key, RestoreAction.KEEP)
-        label = fresh.label(step.saved.key)
-        is_new_replacement = step.action is RestoreAction.REPLACE and confirmed_action is not RestoreAction.REPLACE
-        is_new_change = step.action.changes and not confirmed_action.changes
-        # A mirror of a restored stream is rebuilt either way. Whether it is saved first (REPLACE) depends on its
-        # sequences at this moment, so that difference needs no new confirmation.
-        is_confirmed_rebuild = step.saved.key in confirmed.mirrors and step.saved.key in fresh.mirrors
-        if is_new_change or (is_new_replacement and not is_confirmed_rebuild):
-            raise Outdated(f"stream {label} was changed")
-        if confirmed_action.changes and not step.action.changes:
-            dialogue.warn(f"Stream {label} was changed since the plan, and stays as it is")
+
+def _exceeds_confirmed(action: RestoreAction, confirmed: RestoreAction, *, is_confirmed_rebuild: bool) -> bool:
+    """Tell whether an action changes a stream that was to stay, or replaces data whose loss was not confirmed.
+
+    A mirror of a restored stream is rebuilt either way. Whether it is saved first (``REPLACE``) depends on its
+    sequences at that moment, so for a confirmed rebuild this difference needs no new confirmation.
+    """
+    is_new_change = action.changes and not confirmed.changes
+    is_new_replacement = action is RestoreAction.REPLACE and confirmed is not RestoreAction.REPLACE
+    return is_new_change or (is_new_replacement and not is_confirmed_rebuild)
 
 
 def ask_names(plan: RestorePlan, dialogue: Dialogue) -> frozenset[str]:
