@@ -550,7 +550,7 @@ def _with_extra_names(service: Service, extra_hosts: list[tuple[str, str]]) -> S
 
 def _with_volumes_from(services: Mapping[str, Service], service: Service, volumes_from: object) -> Service:
     """Return a service with the mounts of the services in its ``volumes_from``. Its own mounts take precedence."""
-    if not volumes_from:
+    if not _as_list(volumes_from):
         return service
     mounts = {mount.target: mount for mount in service.mounts}
     for entry in _as_list(volumes_from):
